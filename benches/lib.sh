@@ -191,7 +191,7 @@ lose_disk() {
   kill -9 "${quorate_pids[$1,$2]}"
   wait_for 10 "the end of node $2" is_gone "${quorate_pids[$1,$2]}"
   # The configuration is no part of the lost disk.
-  sed 's/^initial = true/initial = false/' "$dir/node.toml" >"$work/$1-n$2.toml"
+  sed -E 's/^(initial|bootstrap) = true/\1 = false/' "$dir/node.toml" >"$work/$1-n$2.toml"
   rm -rf "$dir"
   mkdir "$dir"
   mv "$work/$1-n$2.toml" "$dir/node.toml"

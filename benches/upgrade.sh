@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A cluster of three goes from a released version to this one, node after node, under 32 clients, and back
+# A cluster of three goes from the last release to this one, node after node, under 32 clients, and back
 # again before the feature level is raised: is what the clients saw linearizable, and how long did writes stop?
 #
 #   benches/upgrade.sh              from 703eccf6, both engines, about a minute each once both versions are built
@@ -10,20 +10,14 @@
 #   2. all to the new version, which is told to stay at the former feature level (`feature_level_max`), and n1 back;
 #   3. all to the new version without that: the level rises, and what needs it is served.
 #
-# Environment: FROM (a commit), SYSTEMS, CLIENTS, DIR (where the data goes, on a disk), KEEP=1, SKIP_BUILD=1, and
+# Environment: SYSTEMS, CLIENTS, DIR (where the data goes, on a disk), KEEP=1, SKIP_BUILD=1, and
 # OLD (a binary of the former version, which is built otherwise).
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-from=${FROM:-703eccf6}
+from=703eccf6
 # The highest feature level of that version.
-case $from in
-  01e41cb) former_level=0 ;;
-  008dd5c) former_level=1 ;;
-  78ae6e7) former_level=4 ;;
-  ea86677) former_level=5 ;;
-  *) former_level=13 ;;
-esac
+former_level=13
 systems=${SYSTEMS:-paxos raft}
 clients=${CLIENTS:-32}
 
@@ -43,7 +37,7 @@ answers() { http_get "$(port_of "${quorate_debugs[$1,$2]}")" /readyz | grep '200
 
 port_of() { echo "${1##*:}"; }
 
-# level ENGINE NODE: the feature level of the group, as that node says; empty from a version without levels.
+# level ENGINE NODE: the feature level of the group, as that node says.
 level() {
   http_get "$(port_of "${quorate_debugs[$1,$2]}")" /debug/status | field feature_level | head -1
 }

@@ -12,7 +12,7 @@ use quorate_kvserver::{Machine, Op, RedisCall, Reply, Value, commands};
 use quorate_learner::Fate;
 use quorate_persistence::Scratch;
 use quorate_protocol::{FeatureLevel, NodeId, log::Index};
-use quorate_rsm::{At, StateMachine, machine::ColdValues};
+use quorate_rsm::{At, machine::ColdValues};
 use quorate_sim::{Client, ENGINES, Options, Peer, PutError, World, for_each_seed, run, wait_for};
 use quorate_test_support::size::{sample, sized};
 
@@ -183,7 +183,8 @@ fn execute_args(machine: &mut Machine, args: Vec<Bytes>) -> Value {
     let command =
         Op::Redis(RedisCall { args, is_read, unix_us: 1 << 50, ..RedisCall::default() }).into();
     let at = At { index: Index(1), time_ms: 0 };
-    let reply = if is_read { machine.read(at, &command) } else { Some(machine.apply(at, command)) };
+    let reply =
+        if is_read { machine.read(at, &command) } else { Some(machine.execute_alone(at, command)) };
     match reply {
         Some(Reply::Redis(value)) => value,
         other => panic!("{name:?}: {other:?}"),

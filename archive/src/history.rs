@@ -6,7 +6,6 @@ use std::{
     ops::RangeInclusive,
 };
 
-use quorate_kvserver::commands::config::SWAP;
 use quorate_kvserver::{Changes, Command, Database, HASH_SLOT_COUNT, Key, KeyEvent, RedisCall};
 use quorate_protocol::{GroupId, decode};
 use quorate_rsm::core::Batch;
@@ -170,9 +169,7 @@ fn changes_of(
     };
     let mut all = Vec::from_iter(changes.events.into_iter().filter(is_chosen).map(of_key));
     let named = calls.iter().filter_map(|&(origin, call)| match call.command()?.name {
-        "config|set" if call.args.get(2).is_some_and(|word| word == SWAP) => {
-            Some((SWAP, call.database, origin))
-        }
+        _ if call.is_renumber() => Some(("swapdb", call.database, origin)),
         name => Some((name, call.database, origin)),
     });
     let named = Vec::from_iter(named);

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc;
 
-use quorate_kvserver::{Machine, internal::KvMachine};
+use quorate_kvserver::Machine;
 use quorate_protocol::{
     GroupId, Name, NodeId, Role,
     log::Index,
@@ -46,7 +46,7 @@ pub(crate) fn missing((timeline, group): (Timeline, GroupId), (first, last): Hol
 
 /// How far a group is replayed.
 pub(crate) struct Cursor {
-    pub(crate) replay: Replay<KvMachine>,
+    pub(crate) replay: Replay<Machine>,
     /// The latest stamp so far.
     pub(crate) stamp_ms: u64,
     /// Whether an entry after the moment is archived, so that the state is certain to be that of the moment.
@@ -89,16 +89,16 @@ impl Archive {
         place: (Timeline, GroupId),
         (base, parts): (BaseName, Vec<String>),
         on_bytes: &mut dyn FnMut(u64),
-    ) -> Result<Replay<KvMachine>, ArchiveError> {
+    ) -> Result<Replay<Machine>, ArchiveError> {
         if base.index == Index(0) {
             let mut machine = Machine::of_group(place.1);
             self.pager.iter().for_each(|pager| machine.use_pager(pager.clone()));
-            return Ok(Replay::new(machine.into()));
+            return Ok(Replay::new(machine));
         }
         let invalid =
             |why| ArchiveError::Content(format!("{}/{base}", place.0.dir(place.1, BASES)), why);
         let (send, restored) = mpsc::channel();
-        let mut reader = Restored::<KvMachine>::paging_reader(
+        let mut reader = Restored::<Machine>::paging_reader(
             Sender::from_fn(move |_, it| _ = send.send(it)),
             self.pager.clone(),
         );

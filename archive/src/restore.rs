@@ -172,7 +172,7 @@ impl Archive {
             let is_within = stamp_ms <= at_ms || is_planted(Bug::BridgeIgnoresMoment);
             debug_assert!(is_within, "ARCHIVE-1: the moment {at_ms} has an entry of {stamp_ms}");
             let index = Index(replay.next().0 - 1);
-            let machine = replay.into_machine().into_inner();
+            let machine = replay.into_machine();
             // Without a stamp, nothing shows that the group existed at the moment.
             let is_unborn = stamp_ms == 0;
             if !is_unborn && (is_current || takes_lagging) {

@@ -21,7 +21,7 @@ use crate::http::Stream;
 use crate::new_file::NewFile;
 use crate::output::thousands;
 use crate::progress::Progress;
-use rand::{TryRngCore, rngs::OsRng};
+use rand::{TryRng, rngs::SysRng};
 
 use crate::{clock, discovery, http, node_url, overview, status};
 
@@ -238,7 +238,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
     }
     let known: Vec<u32> = routes.keys().copied().collect();
     // The id names a consistent snapshot: all groups capture their state at one moment.
-    let snapshot_id = OsRng.try_next_u64().map_err(|error| {
+    let snapshot_id = SysRng.try_next_u64().map_err(|error| {
         AttemptError::Final(Failure::refused(format!("no random number: {error}")))
     })?;
     // Ask only one group to take the snapshot. If every group tried, they would compete for the
@@ -254,7 +254,7 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
         })?;
         opened.push((group, Ok(first)));
     }
-    // Older versions ignore the id. Opening the other groups concurrently leaves less time for
+    // Opening the other groups concurrently leaves less time for
     // shards to move between the captures.
     std::thread::scope(|scope| {
         let asked: Vec<_> = routes

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::Args as ClapArgs;
+use quorate_persistence::write_file;
 use quorate_protocol::NodeId;
 use quorate_tls::{Authority, KeyPair, LOCAL_HOSTS};
-use quorate_tools::internal::write_file;
 use serde_json::json;
 
 use crate::exit::{Done, Failure, print};

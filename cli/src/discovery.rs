@@ -34,7 +34,6 @@ impl Endpoint {
 
     /// Fetches the node's status; `None` if nothing answers, or if a different node does.
     pub(crate) fn ask(&self) -> Option<Status> {
-        // Older versions do not report their cluster.
         status::ask(&self.url).ok().filter(|status| match (&self.id, &status.cluster) {
             (Some(id), Some(cluster)) => *id == client_id(cluster, status.node),
             _ => true,

@@ -6,7 +6,7 @@ use std::process::exit;
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
-use quorate_node::config::NodeFile;
+use quorate_node::config::NodeConfig;
 use quorate_node::process::{self, ExitReason, Ready};
 use quorate_tools::status::ask_local;
 use serde_json::json;
@@ -74,8 +74,8 @@ pub(crate) fn run(args: Args) -> Done {
 }
 
 fn read(path: PathBuf) -> Result<PreparedNode, Failure> {
-    let file = NodeFile::read(&path).map_err(Failure::usage)?;
-    formed_marker::check(&path, &file.config).map_err(Failure::refused)?;
+    let file = NodeConfig::read(&path).map_err(Failure::usage)?;
+    formed_marker::check(&path, &file).map_err(Failure::refused)?;
     Ok(PreparedNode { file, path, note: None, lock: None, ports: vec![] })
 }
 
@@ -83,13 +83,13 @@ fn read(path: PathBuf) -> Result<PreparedNode, Failure> {
 pub(crate) fn serve(node: PreparedNode, args: &Running) -> Done {
     let (PreparedNode { mut file, path, note, lock, ports }, json) = (node, args.json);
     if killed::stay_down() {
-        killed::wipe(&mut file.config).map_err(|failure| failure.in_json(json))?;
+        killed::wipe(&mut file).map_err(|failure| failure.in_json(json))?;
     }
     if let Some(note) = note.filter(|_| !json) {
         let _ = say(&note);
     }
-    setup::peers::follow(&path, &mut file.config);
-    let config = &file.config;
+    setup::peers::follow(&path, &mut file);
+    let config = &file;
     let logs = logs::start(&args.log, config).map_err(|failure| failure.in_json(json))?;
     // A joined node's configuration belongs to its generation too.
     let obsolete = path.parent().filter(|_| lock.is_some()).unwrap_or(&config.dir).to_owned();
@@ -123,7 +123,7 @@ pub(crate) fn serve(node: PreparedNode, args: &Running) -> Done {
         let _stop = stop;
         let _ = stopped.await;
     };
-    let ended = process::run_file(file, on_ready, stopped, Some(killed::kill));
+    let ended = process::run(file, on_ready, stopped, Some(killed::kill));
     match ended {
         Ok(()) => {}
         Err(ExitReason::Failed(text)) => {

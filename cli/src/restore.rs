@@ -29,7 +29,7 @@ use crate::archive::{
     time,
 };
 use crate::backup::{described, groups_of};
-use crate::exit::{Done, Failure, Kind, print, warn};
+use crate::exit::{Done, Failure, Kind, print};
 use crate::node_url;
 use crate::output::{bytes as shown, thousands};
 use crate::progress::Progress;
@@ -51,8 +51,6 @@ const NAMED: usize = 5;
 /// A version floor is a multiple of this, and all restored versions are below the next multiple.
 /// `--continue` can thus recover the floor even after keys were deleted.
 const FLOOR_STEP: u64 = 10_000;
-/// The errors with which older versions refuse a floor.
-const NO_FLOORS: [&str; 2] = ["ERR syntax error", "ERR wrong number of arguments"];
 
 /// `quorate restore`.
 #[derive(Debug, ClapArgs)]
@@ -152,14 +150,7 @@ pub(crate) fn run(args: Args) -> Done {
         return Err(Failure::refused(text));
     }
     sender.restore_databases(decoder.settings())?;
-    sender.floor = sender.set_floor(there > 0)?;
-    if sender.floor.is_none() {
-        // Failing to print this line must not stop the restore.
-        warn(
-            "the cluster is below feature level 5, so it may give out versions and fencing tokens of the lost \
-             store again",
-        );
-    }
+    sender.floor = Some(sender.set_floor(there > 0)?);
     for library in &heading.libraries {
         sender.load(library)?;
     }
@@ -319,9 +310,9 @@ impl Sender {
 
     /// Makes all versions start above those of the lost store, and returns the floor. A restore that `resumes` keeps the
     /// floor of its first attempt.
-    fn set_floor(&mut self, resumes: bool) -> Result<Option<u64>, Failure> {
+    fn set_floor(&mut self, resumes: bool) -> Result<u64, Failure> {
         let (keys, taken_us) = (key_of_each_slot(), self.taken_ms.saturating_mul(1000));
-        let former = if resumes { self.raise_floor(&keys, 1)? } else { None };
+        let former = resumes.then(|| self.raise_floor(&keys, 1)).transpose()?;
         let floor = match former.filter(|former| *former >= taken_us.max(FLOOR_STEP)) {
             Some(former) => former - former % FLOOR_STEP,
             None => taken_us
@@ -329,21 +320,17 @@ impl Sender {
                 .div_ceil(FLOOR_STEP)
                 .saturating_mul(FLOOR_STEP),
         };
-        Ok(self.raise_floor(&keys, floor)?.map(|_| floor))
+        self.raise_floor(&keys, floor).map(|_| floor)
     }
 
-    /// Raises the floor of each shard. Returns the lowest previous floor, or `None` if the store
-    /// does not support floors.
-    fn raise_floor(&mut self, keys: &[String], floor: u64) -> Result<Option<u64>, Failure> {
+    /// Raises the floor of each shard. Returns the lowest previous floor.
+    fn raise_floor(&mut self, keys: &[String], floor: u64) -> Result<u64, Failure> {
         let (mut slot, mut lowest, floor) = (0, u64::MAX, floor.to_string());
         while let Some(key) = keys.get(slot) {
             let answer =
                 self.ask(&[b"VRESTORE", key.as_bytes(), b"", floor.as_bytes(), b"FLOOR"])?;
             let both = match answer {
                 Value::Array(both) => both,
-                Value::Error(text) if NO_FLOORS.iter().any(|old| text.starts_with(old)) => {
-                    return Ok(None);
-                }
                 Value::Error(text) => return Err(Failure::refused(text)),
                 answer => vec![answer],
             };
@@ -353,7 +340,7 @@ impl Sender {
             slot = slot.max(last.unsigned_abs() as usize) + 1;
             lowest = lowest.min(before.unsigned_abs());
         }
-        Ok(Some(lowest))
+        Ok(lowest)
     }
 
     /// Loads a function library, unless one with the same name exists.
@@ -488,8 +475,7 @@ impl Sender {
         let end = deadline.map(|at| at.shifted(self.taken_ms as i64).ms().to_string());
         let mut command: Vec<&[u8]> = vec![b"VRESTORE", &pair.key, &pair.value, version.as_bytes()];
         if self.has_calendar {
-            // Send this with every pair. A store below feature level 2 then refuses the
-            // pair instead of misreading a field's deadline.
+            // A field may have a deadline, so this goes with every pair.
             let is_calendar = deadline.is_some_and(|at| at.is_calendar());
             command.extend([&b"CALENDAR"[..], if is_calendar { b"1" } else { b"0" }]);
         }

@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
-use quorate_dashboard::internal::{AuthorityChange, AuthorityFiles};
+use quorate_dashboard::{AuthorityChange, AuthorityFiles};
 use quorate_tls::{Authority, Fingerprint, KeyPair};
 use quorate_tools::{login, members};
 use serde_json::json;
@@ -46,9 +46,6 @@ fn ask(address: &str, change: Option<&AuthorityChange>) -> Result<Option<Authori
     ) {
         Ok(answer) if answer.status == 200 => {
             serde_json::from_str(&answer.body).map_err(Failure::refused)
-        }
-        Ok(answer) if answer.status == 404 => {
-            Err(Failure::refused(format!("{address} runs an older version: upgrade all nodes")))
         }
         Ok(answer) if answer.status < 500 => {
             Err(Failure::refused(format!("{address}: {}", answer.reason())))

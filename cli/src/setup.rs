@@ -14,8 +14,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
-use quorate_node::config::{ConfigError, Extras, NodeFile};
-use rand::{TryRngCore, rngs::OsRng};
+use quorate_node::config::{ConfigError, NodeConfig};
+use rand::{TryRng, rngs::SysRng};
 
 pub(crate) use self::home::disk;
 use crate::exit::Failure;
@@ -61,13 +61,13 @@ pub(crate) fn default_config() -> Option<PathBuf> {
 }
 
 fn zone(text: &str) -> Result<String, ConfigError> {
-    Extras::check_zone(text).map(|()| text.into())
+    NodeConfig::check_zone(text).map(|()| text.into())
 }
 
 /// A node that is ready to start.
 pub(crate) struct PreparedNode {
     /// Its configuration.
-    pub(crate) file: NodeFile,
+    pub(crate) file: NodeConfig,
     /// The path of the configuration file.
     pub(crate) path: PathBuf,
     /// A notice for the operator.
@@ -79,7 +79,7 @@ pub(crate) struct PreparedNode {
 }
 
 pub(crate) fn random() -> Result<u64, Failure> {
-    let drawn = OsRng.try_next_u64();
+    let drawn = SysRng.try_next_u64();
     drawn.map_err(|error| Failure::refused(format!("no randomness from the system: {error}")))
 }
 

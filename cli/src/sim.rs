@@ -14,7 +14,7 @@ use quorate_sim::Violation;
 use quorate_sim::chaos::{
     Failed, Plan, Played, Profile, Schedule, play, play_hashed, play_traced, shrink, transcript,
 };
-use rand::{TryRngCore, rngs::OsRng};
+use rand::{TryRng, rngs::SysRng};
 use serde_json::json;
 
 use crate::clock;
@@ -244,7 +244,7 @@ fn soak(args: &Args) -> Done {
     let (begun, sum, next) = (clock::now(), Sum::default(), AtomicU64::new(0));
     let runs_max = args.seeds.map(|seeds| seeds * engines.len() as u64);
     // Start at a random seed, so that successive soaks cover different runs.
-    let drawn = || OsRng.try_next_u64().map_or(1, |number| 1 + number % (1 << 40));
+    let drawn = || SysRng.try_next_u64().map_or(1, |number| 1 + number % (1 << 40));
     let first = args.seed.unwrap_or_else(|| if args.soak.is_some() { drawn() } else { 1 });
     if args.soak.is_some() {
         let _ = writeln!(io::stderr(), "starting with seed {first}");

@@ -63,7 +63,7 @@ pub(crate) fn run(args: Args) -> Done {
         let Some(node) = http::node_of(url) else {
             return Row { address: url.clone(), answer, serves: false };
         };
-        // An older node, or a user with few rights, can only show that the node is up.
+        // A user with few rights can only see that the node is up.
         let answer = answer.or_else(|_| {
             ping(node).map(|()| None).map_err(|error| {
                 is_login_rejected |= matches!(error, RequestError::Login(..));
@@ -370,12 +370,12 @@ nobody there";
 
     #[test]
     fn node_without_a_majority_is_not_shown_as_ready() {
-        let up = |node: u32| {
+        let up = |node: u32, majority: bool| {
             let body = format!(
                 r#"{{"node":{node},"leader":1,"ready":true,"groups":[{{"group":1,"leader":1,"applied":7,
                 "checkpointed":0,"commands":0,"duplicates":0,"waiting":0,"ready":true,"size":[0,0],
                 "members":{{"me":"n{node}","voter":true,"voters":["n1","n2","n3.1"],"learners":[],
-                "outgoing":[],"expected":[]}}}}]}}"#
+                "outgoing":[],"expected":[],"majority":{majority}}}}}]}}"#
             );
             let answer = Ok(Some(serde_json::from_str(&body).unwrap()));
             Row { address: format!("h:{node}"), answer, serves: false }
@@ -386,12 +386,12 @@ nobody there";
             serves: false,
         };
         let state = |rows: &[Row]| rows[0].to_cells(rows)[1].clone();
-        assert_eq!(state(&[up(1), up(3), down()]), "ready");
-        assert_eq!(state(&[up(1), down(), down()]), "no majority");
-        assert!(show(&[up(1), down(), down()]).contains("quorate recover --help"));
-        let hidden = Row { serves: true, ..up(1) };
+        assert_eq!(state(&[up(1, true), up(3, true), down()]), "ready");
+        assert_eq!(state(&[up(1, false), down(), down()]), "no majority");
+        assert!(show(&[up(1, false), down(), down()]).contains("quorate recover --help"));
+        let hidden = Row { serves: true, ..up(1, false) };
         assert_eq!(state(&[hidden, down(), down()]), "ready");
         // A node that was not asked may be up.
-        assert_eq!(state(&[up(1)]), "ready");
+        assert_eq!(state(&[up(1, false)]), "ready");
     }
 }

@@ -8,7 +8,7 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 
-use crate::protocol::{Decoder, Value};
+use crate::{decoder::Decoder, protocol::Value};
 
 /// The capacity of the send queue. Callers wait when it is full.
 const QUEUE_MAX: usize = 1024;

@@ -12,7 +12,10 @@ use tokio_rustls::{
     rustls::{ClientConfig, pki_types::ServerName},
 };
 
-use crate::protocol::{Decoder, Value, encode};
+use crate::{
+    decoder::Decoder,
+    protocol::{Value, encode},
+};
 
 /// A byte stream, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -1,27 +1,12 @@
-//! The client side of the Redis protocol, version 2.
+//! The values of replies, and the encoding of commands.
 
-use std::{
-    fmt,
-    io::{self, ErrorKind},
-};
-
-use tokio::io::{AsyncRead, AsyncReadExt};
+use std::fmt;
 
 use crate::{
     code::ErrorCode,
+    decoder::{Reply, number},
     error::{Error, Result},
 };
-
-/// The maximum line length. Only error lines are long.
-const LINE_BYTES_MAX: usize = 64 * 1024;
-/// The maximum nesting depth of arrays.
-const DEPTH_MAX: usize = 64;
-/// The maximum number of elements to preallocate for an announced array.
-const ANNOUNCED_MAX: usize = 1024;
-/// The minimum free space for a read.
-const READ_BYTES: usize = 8 * 1024;
-/// The maximum capacity that an empty buffer keeps.
-const IDLE_BYTES_MAX: usize = 2 << 20;
 
 /// A reply from a node.
 #[derive(Clone, PartialEq, Eq)]
@@ -121,198 +106,28 @@ fn encode_length(kind: u8, mut length: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// An incremental decoder of replies.
-#[derive(Default)]
-pub(crate) struct Decoder {
-    buffer: Vec<u8>,
-    /// The number of bytes of `buffer` that are decoded.
-    consumed: usize,
-    /// Arrays that are not complete, each with its length.
-    open: Vec<(Vec<Value>, usize)>,
-}
-
-impl Decoder {
-    /// Reads a reply.
-    ///
-    /// # Errors
-    /// The connection is closed, or the reply is malformed.
-    pub(crate) async fn read(&mut self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<Value> {
-        loop {
-            if let Some(value) = self.decode()? {
-                return Ok(value);
-            }
-            self.fill(input).await?;
-        }
+/// RESP3's further types become the nearest one of RESP2.
+impl Reply for Value {
+    fn of_scalar(kind: u8, text: &[u8]) -> Option<Value> {
+        Some(match kind {
+            b'-' | b'!' => Value::Error(String::from_utf8_lossy(text).into_owned()),
+            b':' => Value::Integer(number(text)?),
+            _ => Value::Bytes(text.to_vec()),
+        })
     }
 
-    /// Waits for more bytes. Cancelling it loses none.
-    pub(crate) async fn fill(&mut self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-        self.buffer.drain(..self.consumed);
-        self.consumed = 0;
-        if self.buffer.is_empty() {
-            self.buffer.shrink_to(IDLE_BYTES_MAX);
-        }
-        self.buffer.reserve(READ_BYTES);
-        match input.read_buf(&mut self.buffer).await? {
-            0 => Err(ended()),
-            _ => Ok(()),
-        }
+    fn of_null(_: u8) -> Value {
+        Value::Null
     }
 
-    /// Whether all received bytes are decoded.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.consumed == self.buffer.len()
+    fn of_list(_: u8, items: Vec<Value>) -> Value {
+        Value::Array(items)
     }
-
-    /// Returns the next reply, or `None` if more bytes are needed.
-    pub(crate) fn decode(&mut self) -> io::Result<Option<Value>> {
-        loop {
-            let mut rest = &self.buffer[self.consumed..];
-            let Some(line) = take_line(&mut rest)? else { return Ok(None) };
-            let (kind, text) = line.split_first().ok_or_else(|| broken("an empty line"))?;
-            let value = match kind {
-                b'+' => Some(Value::Bytes(text.to_vec())),
-                b'-' => Some(Value::Error(String::from_utf8_lossy(text).into_owned())),
-                b':' => Some(Value::Integer(number(text)?)),
-                b'$' => match usize::try_from(number(text)?) {
-                    Ok(length) => {
-                        let Some(bytes) = take_bytes(&mut rest, length)? else { return Ok(None) };
-                        Some(Value::Bytes(bytes.to_vec()))
-                    }
-                    Err(_) => Some(Value::Null),
-                },
-                b'*' => match usize::try_from(number(text)?) {
-                    Ok(0) => Some(Value::Array(vec![])),
-                    Ok(_) if self.open.len() == DEPTH_MAX => return Err(broken("too many arrays")),
-                    Ok(length) => {
-                        self.open.push((Vec::with_capacity(length.min(ANNOUNCED_MAX)), length));
-                        None
-                    }
-                    Err(_) => Some(Value::Null),
-                },
-                _ => return Err(broken("an unknown kind of answer")),
-            };
-            self.consumed = self.buffer.len() - rest.len();
-            if let Some(reply) = value.and_then(|value| self.place(value)) {
-                return Ok(Some(reply));
-            }
-        }
-    }
-
-    /// Adds a value to its enclosing array. Returns the reply if it is now complete.
-    fn place(&mut self, mut value: Value) -> Option<Value> {
-        while let Some((mut values, length)) = self.open.pop() {
-            values.push(value);
-            if values.len() < length {
-                self.open.push((values, length));
-                return None;
-            }
-            value = Value::Array(values);
-        }
-        Some(value)
-    }
-}
-
-fn broken(what: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("this is not the Redis protocol: {what}"))
-}
-
-fn ended() -> io::Error {
-    io::Error::new(ErrorKind::UnexpectedEof, "the node has closed the connection")
-}
-
-/// Takes a line, if it is complete, and strips the CRLF.
-fn take_line<'a>(input: &mut &'a [u8]) -> io::Result<Option<&'a [u8]>> {
-    let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|&byte| byte == b'\n') else {
-        return if input.len() < LINE_BYTES_MAX { Ok(None) } else { Err(broken("a long line")) };
-    };
-    let line = input[..end].strip_suffix(b"\r").ok_or_else(|| broken("a line without CRLF"))?;
-    *input = &input[end + 1..];
-    Ok(Some(line))
-}
-
-/// Takes a string, if it is complete, and strips the CRLF.
-fn take_bytes<'a>(input: &mut &'a [u8], length: usize) -> io::Result<Option<&'a [u8]>> {
-    match input.split_at_checked(length) {
-        Some((bytes, [b'\r', b'\n', rest @ ..])) => {
-            *input = rest;
-            Ok(Some(bytes))
-        }
-        Some((_, [_, _, ..])) => Err(broken("a value that is longer than announced")),
-        _ => Ok(None),
-    }
-}
-
-fn number(text: &[u8]) -> io::Result<i64> {
-    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    number.ok_or_else(|| broken("an invalid number"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    async fn all(mut bytes: &[u8]) -> io::Result<Vec<Value>> {
-        let mut values = vec![];
-        let mut decoder = Decoder::default();
-        while !bytes.is_empty() || !decoder.is_empty() {
-            values.push(decoder.read(&mut bytes).await?);
-        }
-        Ok(values)
-    }
-
-    #[tokio::test]
-    async fn every_reply_type_is_parsed() {
-        let bytes = b"+OK\r\n-ERR no\r\n:-7\r\n$2\r\n\r\n\r\n$-1\r\n*-1\r\n*0\r\n*2\r\n*1\r\n:1\r\n$0\r\n\r\n";
-        let text = |text: &str| Value::Bytes(text.into());
-        assert_eq!(
-            all(bytes).await.unwrap(),
-            [
-                text("OK"),
-                Value::Error("ERR no".into()),
-                Value::Integer(-7),
-                text("\r\n"),
-                Value::Null,
-                Value::Null,
-                Value::Array(vec![]),
-                Value::Array(vec![Value::Array(vec![Value::Integer(1)]), text("")]),
-            ]
-        );
-    }
-
-    #[tokio::test]
-    async fn malformed_reply_is_an_error() {
-        let deep = "*1\r\n".repeat(DEPTH_MAX + 1);
-        let long = format!("+{}", "x".repeat(LINE_BYTES_MAX));
-        for (bytes, kind) in [
-            ("+OK", ErrorKind::UnexpectedEof),
-            ("$5\r\nab\r\n", ErrorKind::UnexpectedEof),
-            ("$9223372036854775807\r\nab\r\n", ErrorKind::UnexpectedEof),
-            ("*9223372036854775807\r\n:1\r\n", ErrorKind::UnexpectedEof),
-            ("$1\r\nabc\r\n", ErrorKind::InvalidData),
-            (":x\r\n", ErrorKind::InvalidData),
-            ("HTTP/1.1 400\r\n", ErrorKind::InvalidData),
-            ("\r\n", ErrorKind::InvalidData),
-            ("+OK\n", ErrorKind::InvalidData),
-            (&deep, ErrorKind::InvalidData),
-            (&long, ErrorKind::InvalidData),
-        ] {
-            let shown = &bytes[..bytes.len().min(40)];
-            assert_eq!(all(bytes.as_bytes()).await.unwrap_err().kind(), kind, "{shown}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_reply_may_be_split_anywhere() {
-        let mut bytes = vec![];
-        encode(&[b"twelve bytes", b"\r\n"], &mut bytes);
-        let expected =
-            Value::Array(vec![Value::Bytes("twelve bytes".into()), Value::Bytes("\r\n".into())]);
-        for at in 1..bytes.len() {
-            let (first, second) = bytes.split_at(at);
-            assert_eq!(Decoder::default().read(&mut first.chain(second)).await.unwrap(), expected);
-        }
-    }
 
     #[test]
     fn command_is_encoded_as_an_array_of_its_arguments() {

@@ -276,15 +276,14 @@ async fn take_envelopes(
                         hub.alarm(peer, text);
                         return false;
                     }
-                    if let Some(stamp_ms) = frame::clock_in(to, body) {
-                        hub.clock.observe(stamp_ms);
-                    } else if !hub.receive(peer, from, to, class, body) && !unreadable_logged {
+                    if !hub.receive(peer, from, to, class, body) && !unreadable_logged {
                         unreadable_logged = true;
                         let text =
                             format!("{peer} sent a message that {to} cannot read; dropping it");
                         hub.alarm(peer, text);
                     }
                 }
+                Ok(Some(Frame::Clock(stamp_ms))) => hub.clock.observe(stamp_ms),
                 Ok(Some(Frame::Commits(commits))) => {
                     hub.retained.copies.on_commits(guest.member, commits)
                 }

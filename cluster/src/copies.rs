@@ -23,8 +23,7 @@ pub struct CopyCheck {
     pub expelled: Sender<String>,
 }
 
-/// The state of copy detection. Without a `CopyCheck`, the node behaves like an older version that
-/// has none.
+/// The state of copy detection. Without a `CopyCheck`, the node detects none.
 pub(crate) struct Copies {
     check: Option<RefCell<CopyCheck>>,
     saved: RefCell<Vec<u8>>,

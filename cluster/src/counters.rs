@@ -10,7 +10,7 @@ use std::{
 
 use derive_more::Display;
 use quorate_protocol::{Name, NodeId, Protocol};
-use quorate_runtime::internal::lock;
+use quorate_runtime::lock;
 use serde::Serialize;
 
 use crate::faults::Loss;
@@ -273,7 +273,7 @@ impl PeerCounters {
         PeerView {
             node,
             sent: sent.iter().map(|(kind, tally)| tally.view(kind.to_string())).collect(),
-            received: received.map(|(name, tally)| tally.view(name.released())).collect(),
+            received: received.map(|(name, tally)| tally.view(name.label())).collect(),
             dropped: lost.filter(|(_, count)| *count > 0).collect(),
             connects: self.connects(),
             refusals: self.refusals(),

@@ -12,19 +12,19 @@
 //!
 //! The version in the header is the oldest protocol that the sender supports. The newest is a field
 //! of its Hello or Welcome, and the link uses the lower of the two nodes' newest protocols.
-//! Protocol 6 lacks this field and ignores unknown fields.
+//! A node that is too old is refused by that field, which protocol 6 lacks.
 //!
 //! # Invariants
 //! FRAME-1. A length above the reader's limit is rejected before any allocation. Held by
 //!     `oversized_frame_length_is_rejected_without_allocating`.
 //! FRAME-2. The first byte, the magic and the version of a handshake frame, and all of `Refuse`, have the same layout
 //!     in every version, so nodes can detect a version mismatch. Held by
-//!     `handshake_is_compatible_with_protocol_6_in_both_directions` and `malformed_frames_get_specific_errors`.
+//!     `handshake_is_compatible_with_the_last_release_and_no_older_one` and `malformed_frames_get_specific_errors`.
 //! FRAME-3. Memory use grows with the bytes received, never with the announced length. Held by
 //!     `oversized_frame_length_is_rejected_without_allocating`.
 
 use bytes::{Buf, BufMut, BytesMut, buf::Limit};
-use quorate_protocol::{GroupId, Member, Name, NodeId, Protocol, Role};
+use quorate_protocol::{EncodedName, GroupId, Member, Name, NodeId, Protocol, Role};
 use quorate_runtime::{Class, Envelope};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -68,16 +68,16 @@ pub struct Hello {
     /// The node that the caller wants to reach.
     pub to: NodeId,
     /// The newest protocol that the caller supports.
-    #[serde(default = "oldest")]
+    #[serde(default = "unnamed")]
     pub protocol: Protocol,
-    /// The caller's process id and directory history, since protocol 11.
+    /// The caller's process id and directory history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<History>,
 }
 
 /// Returns the protocol assumed for a node that announces none.
-fn oldest() -> Protocol {
-    Protocol::OLDEST
+fn unnamed() -> Protocol {
+    Protocol(6)
 }
 
 /// The reply that accepts a [`Hello`]. The caller may then send envelopes.
@@ -90,9 +90,9 @@ pub struct Welcome {
     /// Whether the responder's directory was created when the cluster was formed.
     pub founder: bool,
     /// The newest protocol that the responder supports.
-    #[serde(default = "oldest")]
+    #[serde(default = "unnamed")]
     pub protocol: Protocol,
-    /// The responder's process id and directory history, since protocol 11.
+    /// The responder's process id and directory history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<History>,
 }
@@ -123,6 +123,8 @@ pub enum Frame<'a> {
     /// The number of durable commits in the sender's journals. It precedes the envelopes that
     /// depend on those commits.
     Commits(u64),
+    /// The latest stamp of the sender's hybrid clock. It precedes the envelopes that depend on what has that stamp.
+    Clock(u64),
     /// A message for an actor.
     Envelope {
         /// The sender.
@@ -145,6 +147,7 @@ impl Frame<'_> {
             Frame::Refuse { .. } => "Refuse",
             Frame::Outdated(_) => "Outdated",
             Frame::Commits(_) => "Commits",
+            Frame::Clock(_) => "Clock",
             Frame::Envelope { .. } => "Envelope",
         }
     }
@@ -215,16 +218,10 @@ pub fn encode_commits(commits: u64, out: &mut Vec<u8>) {
     out.put_u64_le(commits);
 }
 
-/// Appends the latest stamp of the hybrid clock of `me`, as an envelope for the peer's cluster actor. It precedes the envelopes
-/// that depend on what has that stamp.
-pub(crate) fn encode_clock(me: NodeId, stamp_ms: u64, out: &mut Vec<u8>) {
+/// Appends a [`Frame::Clock`] of `me`. It is encoded as an envelope for a cluster actor.
+pub fn encode_clock(me: NodeId, stamp_ms: u64, out: &mut Vec<u8>) {
     let name = Name::of_node(me, Role::Cluster);
     encode_parts((name, name), Class::Request, &stamp_ms.to_le_bytes(), out);
-}
-
-/// The stamp in an envelope that [`encode_clock`] has made.
-pub(crate) fn clock_in(to: Name, body: &[u8]) -> Option<u64> {
-    body.try_into().ok().filter(|_| to.role == Role::Cluster).map(u64::from_le_bytes)
 }
 
 /// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
@@ -275,6 +272,7 @@ fn encode_parts((from, to): (Name, Name), class: Class, body: &[u8], out: &mut V
 }
 
 fn put_name(name: Name, out: &mut &mut [u8]) {
+    let name = EncodedName::from(name);
     out.put_u8(role_number(name.role));
     out.put_u32_le(name.group.0);
     out.put_u32_le(name.node.0);
@@ -301,6 +299,7 @@ fn role_number(role: Role) -> u8 {
         Role::Membership => 16,
         Role::Monitor => 17,
         Role::Placement => 18,
+        Role::Archiver | Role::Fetcher | Role::Scanner => unreachable!("{role} has a stand-in"),
     }
 }
 
@@ -343,8 +342,12 @@ fn announced(bytes: &[u8], max: usize) -> Result<Option<usize>, FrameError> {
 pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
     match body.first() {
         None => Err(FrameError::Truncated),
-        Some(&HELLO) => Ok(Frame::Hello(decode_opening(body, true)?)),
-        Some(&WELCOME) => Ok(Frame::Welcome(decode_opening(body, true)?)),
+        Some(&HELLO) => {
+            supported(decode_opening(body, true)?, |it: &Hello| it.protocol).map(Frame::Hello)
+        }
+        Some(&WELCOME) => {
+            supported(decode_opening(body, true)?, |it: &Welcome| it.protocol).map(Frame::Welcome)
+        }
         Some(&REFUSE) => Ok(Frame::Refuse { reason: decode_opening(body, false)? }),
         Some(&ENVELOPE) => decode_envelope(body),
         Some(&OUTDATED) => Ok(Frame::Outdated(decode_opening(body, true)?)),
@@ -353,6 +356,14 @@ pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
             Ok(Frame::Commits(u64::from_le_bytes(count)))
         }
         Some(&other) => Err(FrameError::UnknownKind(other)),
+    }
+}
+
+/// Refuses the handshake of a node whose newest protocol is too old.
+fn supported<T>(opening: T, newest: fn(&T) -> Protocol) -> Result<T, FrameError> {
+    match newest(&opening) {
+        newest if newest < Protocol::OLDEST => Err(FrameError::Version(newest.0)),
+        _ => Ok(opening),
     }
 }
 
@@ -367,7 +378,7 @@ fn decode_opening<T: DeserializeOwned>(body: &[u8], of_version: bool) -> Result<
         return Err(FrameError::Magic(magic));
     }
     let version = header.get_u16_le();
-    if of_version && !(Protocol::OLDEST.0..=Protocol::NEWEST.0).contains(&version) {
+    if of_version && version > Protocol::NEWEST.0 {
         return Err(FrameError::Version(version));
     }
     let mut unread = rest;
@@ -390,13 +401,16 @@ fn decode_envelope(body: &[u8]) -> Result<Frame<'_>, FrameError> {
         other => return Err(FrameError::UnknownClass(other)),
     };
     let (from, to) = (get_name(&mut header)?, get_name(&mut header)?);
-    Ok(Frame::Envelope { from, to, class, body })
+    Ok(match body.try_into() {
+        Ok(stamp) if to.role == Role::Cluster => Frame::Clock(u64::from_le_bytes(stamp)),
+        _ => Frame::Envelope { from, to, class, body },
+    })
 }
 
 fn get_name(header: &mut &[u8]) -> Result<Name, FrameError> {
     let role = role_of(header.get_u8())?;
     let group = GroupId(header.get_u32_le());
-    Ok(Name::new(NodeId(header.get_u32_le()), group, role))
+    Ok(EncodedName { node: NodeId(header.get_u32_le()), group, role }.into())
 }
 
 /// Buffers a connection's incoming bytes and splits them into frames.

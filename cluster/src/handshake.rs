@@ -131,7 +131,8 @@ impl fmt::Display for Refusal {
             Refusal::Version { at, theirs } => write!(
                 f,
                 "{at} speaks protocol versions {} to {}, the other side speaks {theirs}: upgrade the \
-                 node with the lower one, by way of a version that speaks both",
+                 node with the lower one. Stop all nodes for that, or go by way of a version that speaks both: see \
+                 docs/operate/upgrading.md",
                 Protocol::OLDEST,
                 Protocol::NEWEST,
             ),
@@ -215,9 +216,6 @@ pub enum PinState {
     /// The pin must be saved first.
     Unsaved,
 }
-
-/// The former name of [`PinState`].
-pub type Pinned = PinState;
 
 /// The accepted incarnation of each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_protocol::{GroupId, Name};
-use quorate_runtime::{Inbox, internal::lock};
+use quorate_runtime::{Inbox, lock};
 
 /// The local actors that other nodes may send to. The set grows when the node joins a group.
 #[derive(Clone, Default)]

@@ -46,7 +46,6 @@ mod complaints;
 mod copies;
 pub mod counters;
 mod delay;
-mod deprecated;
 pub mod faults;
 pub mod frame;
 pub mod handshake;
@@ -68,6 +67,3 @@ pub use counters::{Counters, DropReason, PeerCounters, PeerView};
 pub use faults::{Faults, FaultsError, LinkFaults, Loss, Switches, Verdict};
 pub use inboxes::Inboxes;
 pub use messages::{LinkEvent, Message, Peer, PeerEvent, TaskPanic};
-
-/// The former name of [`DropReason`].
-pub type Dropped = DropReason;

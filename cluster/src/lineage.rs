@@ -128,7 +128,7 @@ impl Lineage {
         &self.history
     }
 
-    /// Records the process that answered at a member's address. Older versions send no history.
+    /// Records the process that answered at a member's address. A node that detects no copies sends no history.
     ///
     /// # Errors
     /// Returns the mismatch that forbids sending to the process.

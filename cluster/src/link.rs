@@ -243,7 +243,7 @@ pub(crate) async fn read_opening(
             Some(Frame::Welcome(welcome)) => return Ok(Opening::Welcome(welcome)),
             Some(Frame::Refuse { reason }) => return Ok(Opening::Refuse(reason)),
             Some(Frame::Outdated(outdated)) => return Ok(Opening::Outdated(outdated)),
-            Some(Frame::Envelope { .. } | Frame::Commits(_)) => {
+            Some(Frame::Envelope { .. } | Frame::Commits(_) | Frame::Clock(_)) => {
                 return Err(OpeningError::NoOpening);
             }
             None => {}
@@ -258,7 +258,7 @@ pub(crate) async fn read_opening(
 /// Writes until the link is lost, and returns the reason. The envelopes wait in the queue while its connection is renewed.
 async fn carry(hub: &Hub, queue: &Queue, mut stream: Stream, protocol: Protocol) -> String {
     loop {
-        if let Some(reason) = write_all(hub, queue, &mut stream, protocol).await {
+        if let Some(reason) = write_all(hub, queue, &mut stream).await {
             return reason;
         }
         // The peer closes once it has read everything.
@@ -278,12 +278,7 @@ async fn carry(hub: &Hub, queue: &Queue, mut stream: Stream, protocol: Protocol)
 }
 
 /// Writes until the connection ends, and returns the reason; or `None`, when it has to be renewed.
-async fn write_all(
-    hub: &Hub,
-    queue: &Queue,
-    stream: &mut Stream,
-    protocol: Protocol,
-) -> Option<String> {
+async fn write_all(hub: &Hub, queue: &Queue, stream: &mut Stream) -> Option<String> {
     let (mut reader, mut writer) = split(&mut stream.io);
     let mut out = Vec::new();
     let mut unexpected = [0; 16];
@@ -300,12 +295,12 @@ async fn write_all(
             out = Vec::new();
         }
         let commits = hub.retained.copies.commits();
-        if commits > reported && protocol >= Protocol::LINEAGE {
+        if commits > reported {
             frame::encode_commits(commits, &mut out);
             reported = commits;
         }
         let (latest_ms, start) = (hub.clock.latest_ms(), out.len());
-        if latest_ms != stamp_ms && protocol >= Protocol::ARCHIVE {
+        if latest_ms != stamp_ms {
             frame::encode_clock(hub.me(), latest_ms, &mut out);
         }
         let before = out.len();

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use derive_more::{Display, From};
-use quorate_protocol::internal::spaced;
+use quorate_protocol::spaced;
 use quorate_protocol::{Member, NodeId};
 use quorate_runtime::{Envelope, Message as RuntimeMessage};
 

@@ -1,7 +1,4 @@
 //! A node's TOML configuration. `docs/reference/configuration.md` describes every key.
-//!
-//! A renamed key is read under both names but written under its released name. A node of the
-//! previous version must be able to read the file after a downgrade, and when it joins.
 
 mod archive;
 mod file;
@@ -19,7 +16,10 @@ use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_shardmaster::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 
-pub use self::file::{ArchiveConfig, AuthorityConfig, Enrollment, Extras, NodeFile};
+pub use self::{
+    archive::{ArchiveConfig, Days},
+    file::{AuthorityConfig, Enrollment},
+};
 
 /// The maximum `log_bytes_max`: one pebibyte. A larger value is a mistake, and TOML integers end at
 /// 2^63.
@@ -191,7 +191,7 @@ pub struct NodeConfig {
     /// Whether to initialize an empty `dir` as a founder. Set it while the cluster is being formed.
     /// When false, an empty `dir` means a lost disk, and the node waits until its groups readmit it
     /// as a new member.
-    #[serde(default, rename = "initial", alias = "bootstrap")]
+    #[serde(default, alias = "initial")]
     pub bootstrap: bool,
     /// The consensus engine.
     #[serde(default)]
@@ -213,7 +213,7 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protected_mode: Option<bool>,
     /// Whether POST to the debug endpoints may crash actors and cut links.
-    #[serde(default, rename = "faults", alias = "allow_fault_injection")]
+    #[serde(default, alias = "faults")]
     pub allow_fault_injection: bool,
     /// Reads: "barrier" or "log".
     #[serde(default)]
@@ -237,7 +237,7 @@ pub struct NodeConfig {
     pub group_threads: usize,
     /// Whether the network may drop individual messages, as in the labs and under fault injection.
     /// TCP loses only whole connections. If true, unanswered messages are resent sooner.
-    #[serde(default, rename = "lossy", alias = "lossy_network")]
+    #[serde(default, alias = "lossy")]
     pub lossy_network: bool,
     /// The highest feature level that this node accepts. It keeps a downgrade possible after all
     /// nodes are upgraded. Remove the key to let the level rise.
@@ -255,6 +255,15 @@ pub struct NodeConfig {
     /// The log file, reopened on SIGHUP. Defaults to standard error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_file: Option<PathBuf>,
+    /// The node's zone. The store keeps a group's replicas in different zones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// The memory by which the node gets its share of the data. Defaults to that of its machine or control group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
+    /// Whether the node drops values from memory once its snapshot files have them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub values_on_disk: bool,
     /// TLS settings. Connections are unencrypted if unset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsConfig>,
@@ -263,6 +272,12 @@ pub struct NodeConfig {
     /// The shard layout. If unset, a single group, g1, runs on all nodes and serves all keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sharding: Option<Sharding>,
+    /// Lets the node issue and renew its own certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<AuthorityConfig>,
+    /// Makes the node start the store's archive, as `quorate archive start` does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveConfig>,
 }
 
 fn is_unset(path: &Path) -> bool {
@@ -287,7 +302,7 @@ fn login_deadline_ms() -> u64 {
     60_000
 }
 
-/// The default is not serialized, since older versions reject unknown keys.
+/// The default is not written, so that it can change.
 fn is_usual_login_deadline(ms: &u64) -> bool {
     *ms == login_deadline_ms()
 }
@@ -347,22 +362,6 @@ fn check_members(group: &str, nodes: &[u32], numbers: &BTreeSet<u32>) -> Result<
 }
 
 impl NodeConfig {
-    /// Reads and validates a configuration file.
-    ///
-    /// # Errors
-    /// The file is unreadable, malformed or invalid.
-    pub fn read(path: &Path) -> Result<NodeConfig, ConfigError> {
-        NodeFile::read(path).map(|file| file.config)
-    }
-
-    /// Parses a configuration without validating it.
-    ///
-    /// # Errors
-    /// The text is malformed.
-    pub fn of_toml(text: &str) -> Result<NodeConfig, ConfigError> {
-        NodeFile::of_toml(text).map(|file| file.config)
-    }
-
     /// Validates the configuration.
     ///
     /// # Errors
@@ -433,6 +432,18 @@ impl NodeConfig {
                 format!("`group_threads` = {}; expected at most {THREADS_MAX}", self.group_threads);
             return invalid(text);
         }
+        if let Some(level) = self.feature_level_max.filter(|level| !level.is_served()) {
+            let oldest = FeatureLevel::OLDEST;
+            return invalid(format!(
+                "`feature_level_max` = {level}, but this version serves only level {oldest} and above. Set it to {oldest} or \
+                 remove it on all nodes. Versions before 0.1.2 then cannot open the data any more: see docs/operate/upgrading.md"
+            ));
+        }
+        self.zone.as_deref().map_or(Ok(()), NodeConfig::check_zone)?;
+        if self.memory_bytes == Some(0) {
+            return invalid("`memory_bytes` = 0; remove it, or write the node's memory".into());
+        }
+        self.check_certificate()?;
         self.sharding.as_ref().map_or(Ok(()), |sharding| sharding.check(&numbers))
     }
 
@@ -443,13 +454,5 @@ impl NodeConfig {
             Engine::Paxos => self.cluster_id.clone(),
             engine => format!("{} on {engine}", self.cluster_id),
         }
-    }
-
-    /// The configuration as a file that [`NodeConfig::read`] understands.
-    ///
-    /// # Errors
-    /// Never for a configuration that passes [`NodeConfig::check`] and whose paths are UTF-8.
-    pub fn to_toml(&self) -> Result<String, ConfigError> {
-        toml::to_string(self).map_err(|error| ConfigError::Invalid(error.to_string()))
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use quorate_membership::RecordError;
 use quorate_persistence::{DiskError, FileError, JournalError, LayoutError};
 use quorate_runtime::Fatal;
-use rand::rand_core::OsError;
+use rand::rngs::SysError;
 
 use crate::config::ConfigError;
 
@@ -149,7 +149,7 @@ pub(crate) enum NodeError {
     #[error("the limit of open files cannot be read: {0}")]
     FileLimit(io::Error),
     #[error("no randomness from the system: {0}")]
-    NoRandomness(OsError),
+    NoRandomness(SysError),
     #[error("a thread could not be started")]
     NoThread,
     #[error("{key} {address} is in use by another program; stop it, or choose another address")]

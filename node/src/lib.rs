@@ -7,7 +7,7 @@
 //!   replicas/   which replicas run here
 //!   frontend/   what clients and operators see of members and replicas
 //!   startup     starts all that in order, for `process`
-//!   internal    starts replicas, clerk and gateway for the simulator
+//!   simulated   starts replicas, clerk and gateway for the simulator
 //!   service/    a smaller node, for a state machine of your own
 //! ```
 //!
@@ -15,23 +15,20 @@
 
 mod ask;
 pub mod config;
-mod deprecated;
 mod error;
 mod fork;
 mod frontend;
 mod group;
 mod host;
-#[doc(hidden)]
-pub mod internal;
 mod members;
 pub mod process;
 mod published;
 pub mod recover;
 mod replicas;
 pub mod service;
+pub mod simulated;
 mod startup;
 
-pub use deprecated::root::*;
 pub use error::{FileLimitError, FormatError, HostingError, OpenPort, StateFileError};
 pub use fork::{ForkError, fork_directory};
 pub use frontend::clients::client_id;
@@ -52,17 +49,17 @@ pub use replicas::set::Replicas;
 
 /// Starts and stops a node's replicas according to the placement plan.
 pub mod hosting {
-    pub use crate::{deprecated::hosting::*, replicas::hosting::*};
+    pub use crate::replicas::hosting::*;
 }
 
 /// Runs the membership actor of a group, and starts the group's replica once the node is a member.
 pub mod membership {
-    pub use crate::{deprecated::membership::*, replicas::membership::*};
+    pub use crate::replicas::membership::*;
 }
 
 /// The file that keeps the cluster's members and their addresses.
 pub mod peer_directory {
-    pub use crate::{deprecated::peer_directory::*, members::peer_directory::*};
+    pub use crate::members::peer_directory::*;
 }
 
 /// The file that lists a node's replicas.

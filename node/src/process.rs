@@ -29,7 +29,7 @@ use tokio::{
 
 use crate::host::authority;
 use crate::{
-    config::{NodeConfig, NodeFile},
+    config::NodeConfig,
     error::NodeError,
     host::{
         busy_poll,
@@ -87,6 +87,7 @@ fn address_of(listener: &TcpListener) -> Result<SocketAddr, NodeError> {
 /// Runs a node on this thread until SIGINT or SIGTERM arrives, or `stop` resolves. Calls `on_ready`
 /// once the sockets are open and the state is recovered. On a fatal error, it prints the reason to
 /// standard error and exits the process with [`EXIT_FATAL`].
+/// Where faults are allowed, the debug endpoints may call `kill` to have the process restarted.
 ///
 /// # Errors
 /// The node could not start, or stopped without a request. It refuses to start in async code, which
@@ -95,52 +96,27 @@ pub fn run(
     config: NodeConfig,
     on_ready: impl FnOnce(Ready) + 'static,
     stop: impl Future<Output = ()> + 'static,
-) -> Result<(), ExitReason> {
-    run_killable(config, on_ready, stop, None)
-}
-
-/// Like [`run`]. Where faults are allowed, the debug endpoints may call `kill` to have the process restarted.
-///
-/// # Errors
-/// As for [`run`].
-pub fn run_killable(
-    config: NodeConfig,
-    on_ready: impl FnOnce(Ready) + 'static,
-    stop: impl Future<Output = ()> + 'static,
-    kill: Option<fn(Kill)>,
-) -> Result<(), ExitReason> {
-    run_file(config.into(), on_ready, stop, kill)
-}
-
-/// Like [`run_killable`], with all keys of a `node.toml`.
-///
-/// # Errors
-/// As for [`run`].
-pub fn run_file(
-    file: NodeFile,
-    on_ready: impl FnOnce(Ready) + 'static,
-    stop: impl Future<Output = ()> + 'static,
     kill: Option<fn(Kill)>,
 ) -> Result<(), ExitReason> {
     if Handle::try_current().is_ok() {
         let text = "a node blocks its thread: in async code, run it in `std::thread::spawn`";
         return Err(ExitReason::Failed(text.into()));
     }
-    file.check().map_err(NodeError::Config)?;
+    config.check().map_err(NodeError::Config)?;
     let system = System::with_tokio_rt(busy_poll::runtime);
     // Without a task of its own, it would be polled whenever any actor of this thread wakes.
-    let served = system.block_on(async { spawn(serve(file, on_ready, stop, kill)).await });
+    let served = system.block_on(async { spawn(serve(config, on_ready, stop, kill)).await });
     served.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
 
 async fn serve(
-    file: NodeFile,
+    file: NodeConfig,
     on_ready: impl FnOnce(Ready),
     stop: impl Future<Output = ()>,
     kill: Option<fn(Kill)>,
 ) -> Result<(), ExitReason> {
-    let (version, cluster) = (env!("CARGO_PKG_VERSION"), &file.config.cluster_id);
-    tracing::info!(node = file.config.node, %cluster, version, pid = std::process::id(), "the node starts");
+    let (version, cluster) = (env!("CARGO_PKG_VERSION"), &file.cluster_id);
+    tracing::info!(node = file.node, %cluster, version, pid = std::process::id(), "the node starts");
     if let Some(why) = authority::removal(&file) {
         return Err(ExitReason::Removed(why));
     }
@@ -255,6 +231,3 @@ async fn wait_for_end(
     tracing::info!("the node stops: {why}");
     removed
 }
-
-/// The former name of [`ExitReason`].
-pub type Ended = ExitReason;

@@ -31,7 +31,6 @@ use quorate_rsm::{Replay, Restored, core::ApplyError};
 use quorate_runtime::Sender;
 use serde::de::DeserializeOwned;
 
-pub use crate::deprecated::recover::*;
 use crate::{
     config::Engine,
     group::{config::GroupConfig, settings::MASTERS},

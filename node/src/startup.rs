@@ -21,14 +21,14 @@ use std::{
 use quorate_clerk::{Clerk, Message as ToClerk};
 use quorate_cluster::{Faults, Inboxes};
 use quorate_dashboard::{
-    BackupOf, ClientPort, Exchange, Extras, GroupStatus, Kill, LatestUsers, Measured,
-    Message as ToMonitor, Monitor, NodeStatus, Sources,
+    BackupOf, ClientPort, Exchange, GroupStatus, Kill, LatestUsers, Measured, Message as ToMonitor,
+    Monitor, NodeStatus, Sources,
 };
 use quorate_gateway::{Counts, HttpSink, Message as ToGateway, Totals};
 use quorate_placement::Message as ToPlacement;
 use quorate_protocol::{Division, FeatureLevel, GroupId, Name, NodeId, Role};
 use quorate_rsm::{Changed, Stages};
-use quorate_runtime::{Mailbox, PendingActor, Sender, Transport, internal::ledger};
+use quorate_runtime::{Mailbox, PendingActor, Sender, Transport};
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
@@ -36,7 +36,7 @@ use tokio::{
 
 use crate::{
     ask::ask,
-    config::{NodeConfig, NodeFile},
+    config::NodeConfig,
     error::NodeError,
     frontend::{
         admin::{self, AdminService},
@@ -191,10 +191,10 @@ impl<'a> Wiring<'a> {
         let members = tracker::start(peer_directory, stage, division, subscribers, outside);
         let report = report_busy(Arc::new(links.clone()), members.clone());
         let ((consensus, consensus_thread), node) = (ConsensusThread::start(), host.node.clone());
-        let memory_bytes = site(&resources.extras).memory_bytes;
-        ledger(&node).fit_logs(memory_bytes);
-        if memory_bytes > 0 && !resources.extras.values_on_disk {
-            ledger(&node).fit_data(memory_bytes);
+        let memory_bytes = site(&resources.config).memory_bytes;
+        node.ledger().fit_logs(memory_bytes);
+        if memory_bytes > 0 && !resources.config.values_on_disk {
+            node.ledger().fit_data(memory_bytes);
         }
         consensus.run(move || _ = actix_rt::spawn(watchdog::report(node, report)));
         let wiring = Wiring {
@@ -205,7 +205,7 @@ impl<'a> Wiring<'a> {
             clerk: actors.clerk.mailbox(),
             gateway: actors.gateway.mailbox(),
             monitor: actors.monitor.mailbox(),
-            archiver: actors.archiver.service(resources, &links, &members),
+            archiver: actors.archiver.service(resources),
             links,
             inboxes: Inboxes::default(),
             link_events,
@@ -268,7 +268,7 @@ impl<'a> Wiring<'a> {
             members: Some(members.clone()),
             reachable: self.reachable.clone(),
             listener,
-            site: site(&resources.extras),
+            site: site(&resources.config),
             archiver: Some(self.archiver.mailbox.clone()),
             facilities: Facilities {
                 cold: host.cold.clone(),
@@ -341,17 +341,16 @@ impl<'a> Groups<'a> {
         counts: Counts,
     ) -> Result<(), NodeError> {
         let Groups { wiring, directories, replicas, .. } = self;
-        let Wiring { resources, ports, host, clerk, links, reachable, members, .. } = wiring;
+        let Wiring { resources, ports, host, clerk, reachable, members, .. } = wiring;
         let admin = AdminService {
             me: wiring.name,
-            file: NodeFile { config: resources.config.clone(), extras: resources.extras.clone() },
+            file: resources.config.clone(),
             tls: resources.encryptions.as_ref().map(|both| both.clients.tls.clone()),
             clerk: clerk.clone(),
             memberships: directories.memberships.clone(),
             replicas: replicas.clone(),
             placement: self.placement.clone(),
             archive: wiring.archiver.clone(),
-            links: links.clone(),
             reachable: reachable.clone(),
             members: members.clone(),
             join_turn: Rc::new(Semaphore::new(1)),
@@ -373,8 +372,8 @@ impl<'a> Groups<'a> {
             clock: Some(wall_us),
             usage: Some(usage),
             on_input: busy_poll::on_input,
-            memory_bytes: site(&resources.extras).memory_bytes,
-            zone: resources.extras.zone.clone(),
+            memory_bytes: site(&resources.config).memory_bytes,
+            zone: resources.config.zone.clone(),
             look: gateway_threads::on_this_thread(path.look(newest)),
             admin: admin_calls,
         };
@@ -411,20 +410,11 @@ impl<'a> Frontend<'a> {
         )?;
         // The members may have changed while there were no links.
         members.tell(wiring.name);
-        let (sources, mut extras) = (self.sources(exchange)?, Extras::default());
-        (extras.zone, extras.client_port) = (resources.extras.zone.clone(), Some(self.client_port));
-        extras.values_on_disk = resources.extras.values_on_disk;
-        let file = NodeFile { config: resources.config.clone(), extras: resources.extras.clone() };
-        extras.authority = resources
-            .encryptions
-            .as_ref()
-            .map(|both| crate::host::authority::changer(file, both.nodes.tls.clone()));
-        let archiver = wiring.archiver.clone();
-        extras.archive = Some(Arc::new(move || archiver.status()));
         let listener = duplicate(&wiring.ports.debug)?;
-        extras.local_token =
-            Some(local_token(resources.disk.as_ref(), &resources.dir, listener.local_addr()?)?);
-        let http = giving_way(|| quorate_dashboard::spawn_thread_with(listener, sources, extras))?;
+        let token = local_token(resources.disk.as_ref(), &resources.dir, listener.local_addr()?)?;
+        let sources = Sources { local_token: Some(token), ..self.sources(exchange)? };
+        let port = Some(self.client_port);
+        let http = giving_way(|| quorate_dashboard::spawn_thread(listener, sources, port))?;
         Ok(LiveNode { http, groups: self.groups, totals: self.totals })
     }
 
@@ -437,7 +427,7 @@ impl<'a> Frontend<'a> {
             host: host_usage(resources),
         };
         let (name, faults_allowed) = (wiring.name, resources.config.allow_fault_injection);
-        let (members, own) = (members.clone(), replicas.clone());
+        let (members, own, archiver) = (members.clone(), replicas.clone(), wiring.archiver.clone());
         Ok(Sources {
             node: host.node.clone(),
             cluster: links.get().cloned(),
@@ -474,6 +464,13 @@ impl<'a> Frontend<'a> {
             version: env!("CARGO_PKG_VERSION").to_string(),
             names: names(&resources.config),
             token: resources.config.debug_token.clone(),
+            local_token: None,
+            zone: resources.config.zone.clone(),
+            values_on_disk: resources.config.values_on_disk,
+            archive: Some(Arc::new(move || archiver.status())),
+            authority: resources.encryptions.as_ref().map(|both| {
+                crate::host::authority::changer(resources.config.clone(), both.nodes.tls.clone())
+            }),
         })
     }
 }
@@ -512,7 +509,7 @@ impl LiveNode<'_> {
             }
             sleep(LOOK).await;
         }
-        if let Some(archive) = wiring.resources.extras.archive.clone() {
+        if let Some(archive) = wiring.resources.config.archive.clone() {
             actix_rt::spawn(wiring.archiver.clone().follow(archive, replicas.clone(), *name));
         }
         if let Some(sharding) = &wiring.resources.config.sharding {

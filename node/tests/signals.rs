@@ -36,5 +36,5 @@ fn signal_sent_as_the_node_becomes_ready_stops_it() {
         let sent = Command::new("kill").args(["-INT", &id().to_string()]).status().unwrap();
         assert!(sent.success());
     };
-    assert_eq!(run(config, interrupt, pending()), Ok(()));
+    assert_eq!(run(config, interrupt, pending(), None), Ok(()));
 }

@@ -3,22 +3,20 @@
 //! A single group with pending records commits to its own journal. If several groups have pending
 //! records, they commit to the shared journal with one write and one sync for all.
 
-use std::{
-    any::Any, collections::BTreeMap, ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration,
-};
+use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_protocol::{
     GroupId, Name,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{Actor, Context, Sender, internal::disk_ledger};
+use quorate_runtime::{Actor, Context, Sender};
 
 use crate::{
     disk::Disk,
     extent::{self, Extent, Owner},
     journal::{JournalError, JournalOptions},
-    messages::{JournalEvent, JournalMessage, ReuseSegments, Room},
+    messages::{JournalEvent, JournalMessage, Room},
     shared::{SharedJournal, Tail},
     subscribers::JournalSubscribers,
     tracked::{Marked, TrackedJournal},
@@ -206,6 +204,7 @@ impl JournalActor {
                 reply.send(ctx.name(), ());
             }
             JournalMessage::Share => self.subscribers.allow_sharing(),
+            JournalMessage::Reuse => self.subscribers.allow_reuse(),
             JournalMessage::Watch { group, reply } => self.subscribers.watch(group, reply),
             JournalMessage::Look { reply } => {
                 // A failed query must not block commits, which detect a full disk themselves.
@@ -560,7 +559,7 @@ impl JournalActor {
         }
         (self.space_check, self.space_check_bytes) = (Some(now), bytes);
         // Kept files go well before writes would be refused.
-        let kept_bytes = disk_ledger(ctx.node()).kept_bytes().max(reserve);
+        let kept_bytes = ctx.node().disk_ledger().kept_bytes().max(reserve);
         if self.journals().any(|journal| journal.keeps_files())
             && self.disk.available_bytes(&self.home).map_err(JournalError::from)? / 2 < kept_bytes
         {
@@ -576,7 +575,7 @@ impl JournalActor {
 
     fn tell_watchers(&mut self, free_bytes: u64, ctx: &mut Context<Self>) {
         let (now, reserve) = (ctx.node().uptime(), RESERVE_SEGMENTS * self.options.segment_bytes);
-        let is_full = disk_ledger(ctx.node()).measured(free_bytes, reserve, now);
+        let is_full = ctx.node().disk_ledger().measured(free_bytes, reserve, now);
         for (group, stream) in &mut self.streams {
             let was_full = std::mem::replace(&mut stream.reported_full, is_full || stream.full);
             // This repeats, since the watcher may have restarted.
@@ -628,12 +627,6 @@ impl Actor for JournalActor {
 
     fn receive(&mut self, _: Name, message: JournalMessage, ctx: &mut Context<Self>) {
         self.attempt(ctx, |actor, ctx| actor.on_message(message, ctx));
-    }
-
-    fn receive_aside(&mut self, message: Box<dyn Any + Send>, _: &mut Context<Self>) {
-        if message.is::<ReuseSegments>() {
-            self.subscribers.allow_reuse();
-        }
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {

@@ -4,7 +4,6 @@
 //! no manifest names it any more. Nothing here is durable: a restart finds the values in the newest checkpoint again.
 
 mod charges;
-mod deprecated;
 mod fetcher;
 mod intake;
 pub(crate) mod outline;
@@ -30,13 +29,10 @@ use quick_cache::{
     unsync::{Cache, DefaultLifecycle},
 };
 use quorate_protocol::{
-    Name,
+    Name, Role,
     cold::{Block, BlockFile, ColdImage, Hole, MissingBlock, Transit},
 };
-use quorate_runtime::{
-    InjectedCrash, Mailbox, Node, Sender,
-    internal::{ledger, lock},
-};
+use quorate_runtime::{InjectedCrash, Mailbox, Node, Sender, lock};
 use tokio::task::AbortHandle;
 
 use self::{
@@ -153,11 +149,12 @@ impl ColdTier {
         budget_bytes: u64,
         log_bytes: u64,
     ) -> (ColdTier, AbortHandle) {
-        let (fetcher, abort) = Fetcher::spawn(node, Name::fetcher(node.id()), disk.clone());
+        let (fetcher, abort) =
+            Fetcher::spawn(node, Name::of_node(node.id(), Role::Fetcher), disk.clone());
         let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
         let cache = Blocks::with(budget_bytes.max(1), Weight, hasher, lifecycle).into();
         // The budget is half of the memory.
-        ledger(node).fit_logs(budget_bytes.saturating_mul(2));
+        node.ledger().fit_logs(budget_bytes.saturating_mul(2));
         let (node, replicas) = (node.clone(), Mutex::default());
         let shared = Shared {
             node,
@@ -185,7 +182,8 @@ impl ColdTier {
     /// Starts the scanner on this thread. Without one, the fetcher does its work.
     pub fn spawn_scanner(&self) -> AbortHandle {
         let Shared { node, disk, scanner, .. } = &*self.0;
-        let (mailbox, abort) = Fetcher::spawn(node, Name::scanner(node.id()), disk.clone());
+        let (mailbox, abort) =
+            Fetcher::spawn(node, Name::of_node(node.id(), Role::Scanner), disk.clone());
         scanner.get_or_init(|| mailbox);
         abort
     }
@@ -217,7 +215,8 @@ impl ColdTier {
     pub fn serving_parts(self, files: Sender<FilesMessage>) -> Sender<FilesMessage> {
         Sender::from_fn(move |from, message| match message {
             FilesMessage::ReadPart { path, id, offset, bytes_max, reply } => {
-                let (disk, me) = (self.0.disk.clone(), Name::scanner(self.0.node.id()));
+                let (disk, me) =
+                    (self.0.disk.clone(), Name::of_node(self.0.node.id(), Role::Scanner));
                 self.serve(from, move || {
                     reply.send(me, parts::read(&*disk, &path, (offset, bytes_max), id, me))
                 });
@@ -394,7 +393,7 @@ impl Shared {
     }
 
     fn fatal(&self, why: String) {
-        self.node.fatal(Name::fetcher(self.node.id()), why);
+        self.node.fatal(Name::of_node(self.node.id(), Role::Fetcher), why);
     }
 
     /// Whether the cache has a block. That counts as no use of it.

@@ -78,9 +78,6 @@ pub use segment::COMMIT_BYTES_MAX;
 use segment::{FRAME_BYTES, HEADER_BYTES, SegmentHeader};
 pub(crate) use segment::{put_record, records, segment_name, sequence_of};
 
-/// The former name of [`JournalSummary`].
-pub type Looked = JournalSummary;
-
 /// Buffer capacity retained between commits. Any excess is freed.
 const BUFFER_BYTES_KEPT: usize = 256 * 1024;
 

@@ -35,7 +35,6 @@
 
 mod actor;
 mod cold;
-mod deprecated;
 pub mod disk;
 mod extent;
 pub mod files;
@@ -55,6 +54,7 @@ mod scrub;
 mod shared;
 pub mod sim;
 mod simulated_full_disk;
+mod small_file;
 mod subscribers;
 mod tracked;
 
@@ -71,8 +71,8 @@ pub use inspect::{Inspection, Peek, inspect, peek};
 pub use journal::{Committed, Journal, JournalError, JournalOptions, JournalStats};
 pub use layout::{DEBUG_TOKEN_FILE, DataDir, Expected, Identity, LayoutError, Numbered};
 pub use messages::{
-    Consumer, ContentError, FileEvent, FilesMessage, JournalEvent, JournalMessage, Reader,
-    ReuseSegments, Room, Writer,
+    Consumer, ContentError, FileEvent, FilesMessage, JournalEvent, JournalMessage, Reader, Room,
+    Writer,
 };
 pub use pins::{PINS_FORMAT, encode_pins, read_pins};
 pub use quarantine::{PROTECTED, set_aside, was_set_aside};
@@ -81,9 +81,5 @@ pub use scrub::{Damage, SCRUB_PAUSE, Scrub};
 pub use shared::look_group;
 pub use sim::{SimCounters, SimDisk};
 pub use simulated_full_disk::{FullDiskSwitch, SwitchableDisk};
+pub use small_file::write_file;
 pub use subscribers::{JournalSubscribers, SyncTimes};
-
-/// The former name of [`JournalTimer`].
-pub type Due = JournalTimer;
-/// The former name of [`FilesTimer`].
-pub type FilesDue = FilesTimer;

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use derive_more::Display;
-use quorate_protocol::internal::spaced;
+use quorate_protocol::spaced;
 use quorate_protocol::{
     GroupId, Name,
     cold::{Hole, UnexpectedHole},
@@ -58,10 +58,10 @@ pub enum JournalMessage {
         /// Receives the reply. The group's directory may be removed then.
         reply: Sender<()>,
     },
-    /// From a replica whose group has reached
-    /// [`FeatureLevel::GROWTH`](quorate_protocol::FeatureLevel::GROWTH): older versions can no
-    /// longer run this node, so its groups may use the shared journal.
+    /// From a replica whose group has a level that older formats cannot serve: the node's groups may use the shared journal.
     Share,
+    /// Likewise: the journals may [reuse their files](crate::Journal::allow_reuse).
+    Reuse,
     /// From a group's wiring: report free space to its rsm, across restarts of either actor.
     #[display("Watch {group}")]
     Watch {
@@ -79,15 +79,7 @@ pub enum JournalMessage {
     },
 }
 
-/// From a replica whose group has reached [`FeatureLevel::ONE_STORE`](quorate_protocol::FeatureLevel::ONE_STORE): older
-/// versions can no longer run this node, so its journals may [reuse their files](crate::Journal::allow_reuse).
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct ReuseSegments;
-
-impl quorate_runtime::AsideTo<JournalMessage> for ReuseSegments {}
-
-quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Discard, Share, Watch, Look });
+quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Discard, Share, Reuse, Watch, Look });
 
 /// An event that the journal actor sends to a group's acceptor.
 #[derive(Clone, Debug, PartialEq, Eq)]

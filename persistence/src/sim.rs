@@ -31,8 +31,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quorate_runtime::internal::lock;
-use rand::{Rng, SeedableRng};
+use quorate_runtime::lock;
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::disk::{DirLock, Disk, DiskError, DiskFile, Kind, TEMP_PREFIX};

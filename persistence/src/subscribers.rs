@@ -10,7 +10,7 @@ use std::{
 };
 
 use quorate_protocol::GroupId;
-use quorate_runtime::{Sender, Timings, TimingsView, internal::lock};
+use quorate_runtime::{Sender, Timings, TimingsView, lock};
 
 use crate::{
     extent::Owner,
@@ -30,7 +30,7 @@ pub struct JournalSubscribers {
     commits_total: Arc<AtomicU64>,
     /// Whether groups may share commits. See [`JournalMessage::Share`](crate::JournalMessage::Share).
     may_share: Arc<AtomicBool>,
-    /// See [`ReuseSegments`](crate::ReuseSegments).
+    /// See [`JournalMessage::Reuse`](crate::JournalMessage::Reuse).
     may_reuse: Arc<AtomicBool>,
     bytes: Arc<AtomicU64>,
     records: Arc<AtomicU64>,

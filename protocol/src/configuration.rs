@@ -107,20 +107,19 @@ pub enum Change {
     /// directory. See [`Configuration::locate`] for the generation in the id.
     Locate(NodeId, Address),
     /// Transfers the cluster's membership to the shardmaster's group, and expects these machines to
-    /// join. Requires [`FeatureLevel::GROWTH`](crate::FeatureLevel::GROWTH).
+    /// join.
     Divide(Vec<(NodeId, Address)>),
     /// Admits an expected machine as a learner, or replaces a learner that lost its disk. `node` names the latest known
-    /// generation, as in Replace. Requires [`FeatureLevel::ONE_STORE`](crate::FeatureLevel::ONE_STORE).
+    /// generation, as in Replace.
     Learn(Member),
-    /// Makes a learner a voter. Requires [`FeatureLevel::ONE_STORE`](crate::FeatureLevel::ONE_STORE).
+    /// Makes a learner a voter.
     Promote {
         /// The learner's member id.
         learner: NodeId,
         /// The machine whose voter leaves in the same step.
         replaced: Option<NodeId>,
     },
-    /// Like Remove, but only while the group has these voters. Requires
-    /// [`FeatureLevel::ONE_STORE`](crate::FeatureLevel::ONE_STORE).
+    /// Like Remove, but only while the group has these voters.
     RemoveIf {
         /// The machine, as in Remove.
         node: NodeId,
@@ -230,12 +229,6 @@ impl Configuration {
         self.lives.get(&machine.machine()).map_or(0, |generation| generation.number)
     }
 
-    /// The former name of [`Configuration::last_generation`].
-    #[deprecated(note = "use `last_generation`")]
-    pub fn last_life(&self, machine: NodeId) -> u16 {
-        self.last_generation(machine)
-    }
-
     /// Returns the member id assigned to this incarnation, if it is still a member.
     pub fn admitted(&self, member: Member) -> Option<NodeId> {
         let generation = self.lives.get(&member.node.machine())?;
@@ -277,7 +270,7 @@ impl Configuration {
 
     /// Returns the change that sets a machine's address. The change names the machine's next
     /// generation, so a duplicate that arrives after a removal does not bring the machine back.
-    /// Older versions send generation 0, which never counts as stale.
+    /// Old logs have generation 0, which never counts as stale.
     pub fn locate(&self, machine: NodeId, address: Address) -> Change {
         Change::Locate(
             machine.in_generation(self.last_generation(machine).saturating_add(1)),

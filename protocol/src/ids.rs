@@ -36,24 +36,6 @@ impl NodeId {
     pub fn in_generation(self, generation: u16) -> NodeId {
         NodeId(self.machine().0 | (u32::from(generation) << 16))
     }
-
-    /// The former name of [`NodeId::machine`].
-    #[deprecated(note = "use `machine`")]
-    pub fn home(self) -> NodeId {
-        self.machine()
-    }
-
-    /// The former name of [`NodeId::generation`].
-    #[deprecated(note = "use `generation`")]
-    pub fn life(self) -> u16 {
-        self.generation()
-    }
-
-    /// The former name of [`NodeId::in_generation`].
-    #[deprecated(note = "use `in_generation`")]
-    pub fn in_life(self, generation: u16) -> NodeId {
-        self.in_generation(generation)
-    }
 }
 
 impl fmt::Display for NodeId {

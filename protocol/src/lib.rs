@@ -19,9 +19,9 @@ mod message;
 mod name;
 pub mod pending;
 pub mod planted_bugs;
-#[doc(hidden)]
 pub mod pulse;
 mod quorum;
+mod rules;
 mod sharding;
 mod text;
 mod version;
@@ -32,6 +32,7 @@ pub use crate::configuration::{
 pub use crate::core::{Core, Never, Out, TimerRequest};
 pub use crate::decode::{Unreadable, decode};
 pub use crate::encode::encode;
+pub use crate::text::{abridged, labelled, spaced};
 pub use adaptive_timeout::AdaptiveTimeout;
 pub use durable_core::{Durability, DurableCore};
 pub use election::election_backoff;
@@ -39,21 +40,8 @@ pub use ids::{Fenced, GroupId, Incarnation, Member, NodeId};
 pub use last_forwarder::LastForwarder;
 pub use log_clock::{LeaderClock, LogClock};
 pub use message::{Class, Message, WireMessage};
-pub use name::{Name, ParseNameError, Role};
+pub use name::{EncodedName, Name, ParseNameError, Role};
 pub use quorum::is_majority;
+pub use rules::Rules;
 pub use sharding::ShardingStage;
 pub use version::{FeatureLevel, Protocol};
-
-/// The former name of [`Generation`].
-#[deprecated(note = "use `Generation`")]
-pub type Life = Generation;
-
-/// The former name of [`ChangeError`].
-pub type Unchanged = ChangeError;
-
-/// What only Quorate's own crates need. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::planted_bugs::flaws::*;
-    pub use crate::text::{abridged, labelled, spaced};
-}

@@ -144,7 +144,7 @@ pub enum Request {
     #[display("Offer {}", _0.id)]
     Offer(Proposal),
     /// Log time has reached this value. A leader advances its clock from there and timestamps new
-    /// entries. Needs feature level 1.
+    /// entries.
     #[display("KeepTime {ms}")]
     KeepTime {
         /// A time that is in the log, in milliseconds.
@@ -193,7 +193,6 @@ pub enum Request {
 }
 
 /// An [`Event::Chosen`] ends with the entry that reaches this size, so that its receiver can take a checkpoint there.
-#[doc(hidden)]
 pub const CHOSEN_BYTES_MAX: usize = 1 << 20;
 
 /// A chosen log entry.

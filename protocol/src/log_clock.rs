@@ -15,7 +15,7 @@
 //! acceptor does the same, and the leader takes the lowest value from its majority. A restart loses
 //! the measurement, and keys then expire that much later.
 //!
-//! Below feature level 1, each replica timestamps its own batches.
+//! In logs of feature level 0, each replica has timestamped its own batches.
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use crate::Protocol;
 pub trait Message: fmt::Display + Send + 'static {
     /// The names of the message kinds, as used in metrics.
     const KINDS: &'static [&'static str];
-    /// The display names. They differ from `KINDS` for kinds that were renamed after a release.
+    /// The names of the variants, for traces. Metrics spell a few of them differently.
     const NAMES: &'static [&'static str] = Self::KINDS;
     /// This message's index in [`Message::KINDS`].
     fn kind(&self) -> usize;
@@ -45,8 +45,8 @@ pub trait WireMessage: Message + Serialize + DeserializeOwned {
 }
 
 /// Names the kinds of a message enum: `kinds!(Message { Prepare, Accept })`. The match is
-/// exhaustive, so no variant can be forgotten. `JoinRequest as "Petition"` keeps the old name of a
-/// renamed variant in metrics.
+/// exhaustive, so no variant can be forgotten. `JoinRequest as "Petition"` gives a variant another
+/// name in metrics.
 #[macro_export]
 macro_rules! kinds {
     ($message:ty { $($kind:ident $(as $name:literal)?),+ $(,)? }) => {
@@ -65,7 +65,6 @@ macro_rules! kinds {
 }
 
 /// The name of one kind, see [`kinds!`].
-#[doc(hidden)]
 #[macro_export]
 macro_rules! kind_name {
     ($kind:ident) => {

@@ -48,13 +48,19 @@ pub enum Role {
     Placement,
     /// A sender that is not an actor, such as a test or a debug endpoint.
     Outside,
+    /// Copies logs and states to the archive.
+    Archiver,
+    /// Reads cold values.
+    Fetcher,
+    /// Executes long reads of cold values.
+    Scanner,
 }
 
-/// The names that releases have used for three roles. Metrics and `/debug/actors` keep them.
-const RELEASED: [(Role, &str); 3] =
+/// How metrics and `/debug/actors` spell three roles.
+const LABELS: [(Role, &str); 3] =
     [(Role::Migrator, "mover"), (Role::Snapshots, "courier"), (Role::Membership, "steward")];
 
-const ROLES: [(Role, &str); 18] = [
+const ROLES: [(Role, &str); 21] = [
     (Role::Acceptor, "acceptor"),
     (Role::Proposer, "proposer"),
     (Role::Learner, "learner"),
@@ -73,12 +79,15 @@ const ROLES: [(Role, &str); 18] = [
     (Role::Monitor, "monitor"),
     (Role::Placement, "placement"),
     (Role::Outside, "outside"),
+    (Role::Archiver, "archiver"),
+    (Role::Fetcher, "fetcher"),
+    (Role::Scanner, "scanner"),
 ];
 
 impl Role {
-    /// The role with this name, or with this former name.
+    /// The role with this name, or with this label.
     pub fn named(text: &str) -> Option<Role> {
-        ROLES.iter().chain(&RELEASED).find(|(_, name)| *name == text).map(|(role, _)| *role)
+        ROLES.iter().chain(&LABELS).find(|(_, name)| *name == text).map(|(role, _)| *role)
     }
 
     /// Whether this role is part of a consensus engine. The names of such actors include the node's
@@ -95,12 +104,42 @@ impl fmt::Display for Role {
     }
 }
 
-const ARCHIVER: &str = "archiver";
-const FETCHER: &str = "fetcher";
-const SCANNER: &str = "scanner";
+/// Links and traces have no code for these roles. They take another role in a group that never exists.
+const STAND_INS: [(Role, (Role, GroupId)); 3] = [
+    (Role::Archiver, (Role::Monitor, GroupId(u32::MAX))),
+    (Role::Fetcher, (Role::Files, GroupId(u32::MAX))),
+    (Role::Scanner, (Role::Files, GroupId(u32::MAX - 1))),
+];
+
+/// A [`Name`] as links and traces hold it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct EncodedName {
+    /// The actor's node.
+    pub node: NodeId,
+    /// Its group, or that of its stand-in.
+    pub group: GroupId,
+    /// Its role, or that of its stand-in.
+    pub role: Role,
+}
+
+impl From<Name> for EncodedName {
+    fn from(Name { node, group, role }: Name) -> Self {
+        let (role, group) =
+            STAND_INS.iter().find(|it| it.0 == role).map_or((role, group), |it| it.1);
+        EncodedName { node, group, role }
+    }
+}
+
+impl From<EncodedName> for Name {
+    fn from(EncodedName { node, group, role }: EncodedName) -> Self {
+        let found = STAND_INS.iter().find(|it| it.1 == (role, group));
+        found.map_or(Name { node, group, role }, |it| Name::of_node(node, it.0))
+    }
+}
 
 /// An actor's name, such as `n2/g1/acceptor`, or `n2/gateway` for an actor without a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(from = "EncodedName", into = "EncodedName")]
 pub struct Name {
     /// The node that runs the actor.
     pub node: NodeId,
@@ -121,32 +160,16 @@ impl Name {
         Name { node, group: GroupId(0), role }
     }
 
-    /// The name of a node's archiver. Programs match on all of [`Role`], so it is a monitor in a group that never exists.
-    pub fn archiver(node: NodeId) -> Self {
-        Name { node, group: GroupId(u32::MAX), role: Role::Monitor }
-    }
-
-    /// The name of the actor that reads a node's cold values. It is formed like [`Name::archiver`].
-    pub fn fetcher(node: NodeId) -> Self {
-        Name { role: Role::Files, ..Name::archiver(node) }
-    }
-
-    /// The name of the actor that executes a node's long reads of cold values. It is formed like [`Name::archiver`].
-    pub fn scanner(node: NodeId) -> Self {
-        Name { group: GroupId(u32::MAX - 1), ..Name::fetcher(node) }
-    }
-
     /// The same role in the same group, on another node.
     pub fn on(self, node: NodeId) -> Self {
         Name { node, ..self }
     }
 
-    /// The name in the spelling of earlier releases. Metric labels use it, because they must not
-    /// change.
-    pub fn released(self) -> String {
+    /// The name as metrics and `/debug/actors` spell it.
+    pub fn label(self) -> String {
         let text = self.to_string();
-        match RELEASED.iter().find(|(role, _)| *role == self.role) {
-            Some((role, former)) => text.replace(&role.to_string(), former),
+        match LABELS.iter().find(|(role, _)| *role == self.role) {
+            Some((role, label)) => text.replace(&role.to_string(), label),
             None => text,
         }
     }
@@ -154,13 +177,7 @@ impl Name {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == Name::archiver(self.node) {
-            write!(f, "{}/{ARCHIVER}", self.node)
-        } else if *self == Name::fetcher(self.node) {
-            write!(f, "{}/{FETCHER}", self.node)
-        } else if *self == Name::scanner(self.node) {
-            write!(f, "{}/{SCANNER}", self.node)
-        } else if self.group == GroupId(0) {
+        if self.group == GroupId(0) {
             write!(f, "{}/{}", self.node, self.role)
         } else {
             write!(f, "{}/{}/{}", self.node, self.group, self.role)
@@ -188,9 +205,6 @@ impl FromStr for Name {
         };
         let parts: Vec<&str> = text.split('/').collect();
         let (node, group, role_text) = match parts[..] {
-            [node, ARCHIVER] => return node_of(node).map(Name::archiver).ok_or_else(bad),
-            [node, FETCHER] => return node_of(node).map(Name::fetcher).ok_or_else(bad),
-            [node, SCANNER] => return node_of(node).map(Name::scanner).ok_or_else(bad),
             [node, role] => (node, "g0", role),
             [node, group, role] => (node, group, role),
             _ => return Err(bad()),
@@ -213,11 +227,13 @@ mod tests {
             for (group, generation) in [(0, 0), (7, 0), (7, 2)] {
                 let name = Name::new(NodeId(3).in_generation(generation), GroupId(group), role);
                 assert_eq!(name.to_string().parse(), Ok(name));
-                assert_eq!(name.released().parse(), Ok(name));
+                assert_eq!(name.label().parse(), Ok(name));
             }
         }
-        let archiver = Name::archiver(NodeId(3));
-        assert_eq!(("n3/archiver".parse(), &*archiver.to_string()), (Ok(archiver), "n3/archiver"));
+        for (role, _) in STAND_INS {
+            let name = Name::of_node(NodeId(3), role);
+            assert_eq!(crate::decode(&crate::encode(&name)), Ok(name));
+        }
         for bad in [
             "",
             "n1",

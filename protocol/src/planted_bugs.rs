@@ -374,6 +374,28 @@ bugs! {
     LongReadTakenInOrder = "long-read-taken-in-order",
     /// A node with values on disk keeps only the log in its memory for a replica that loads a checkpoint.
     LogNotSpooled = "log-not-spooled",
+    /// A group runs its parts in another order than the others do.
+    PartsReversed = "parts-reversed",
+    /// A group runs the parts of a repeated dispatch.
+    PartsRunTwice = "parts-run-twice",
+    /// Other commands get their replies while only some parts have run.
+    KeysNotHeld = "keys-not-held",
+    /// A clerk sends the members of a joint write again, although that has taken effect.
+    JointRepeated = "joint-repeated",
+    /// A batch runs a command although its session has had it.
+    SessionUnchecked = "session-unchecked",
+    /// A command that has waited for its keys runs although a batch has run its copy meanwhile.
+    SessionCheckedEarly = "session-checked-early",
+    /// A group answers a glance that no second one checks without a barrier.
+    OnlyGlanceStale = "only-glance-stale",
+    /// An index keeps a document whose key was removed.
+    IndexStale = "index-stale",
+    /// A group gives its part of a search without checking what has changed since the first round.
+    SearchReadOnce = "search-read-once",
+    /// A group drops the element of a waiter whose node does not take it.
+    ParcelDropped = "parcel-dropped",
+    /// A group keeps an element for its waiter after the node has taken it.
+    ParcelKept = "parcel-kept",
 }
 
 impl fmt::Display for Bug {
@@ -426,61 +448,6 @@ mod switch {
     #[inline]
     pub fn is_planted(bug: Bug) -> bool {
         PLANTED.get() == Some(bug)
-    }
-}
-
-/// Further planted bugs. [`Bug`] is released, and cannot grow.
-pub(crate) mod flaws {
-    /// A planted bug in the batches of a sequencer.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub enum Flaw {
-        /// A group runs its parts in another order than the others do.
-        PartsReversed,
-        /// A group runs the parts of a repeated dispatch.
-        PartsRunTwice,
-        /// Other commands get their replies while only some parts have run.
-        KeysNotHeld,
-        /// A clerk sends the members of a joint write again, although that has taken effect.
-        JointRepeated,
-        /// A batch runs a command although its session has had it.
-        SessionUnchecked,
-        /// A command that has waited for its keys runs although a batch has run its copy meanwhile.
-        SessionCheckedEarly,
-        /// A group answers a glance that no second one checks without a barrier.
-        OnlyGlanceStale,
-        /// An index keeps a document whose key was removed.
-        IndexStale,
-        /// A group gives its part of a search without checking what has changed since the first round.
-        SearchReadOnce,
-        /// A group drops the element of a waiter whose node does not take it.
-        ParcelDropped,
-        /// A group keeps an element for its waiter after the node has taken it.
-        ParcelKept,
-    }
-
-    #[cfg(debug_assertions)]
-    thread_local! {
-        static PLANTED: std::cell::Cell<Option<Flaw>> = const { std::cell::Cell::new(None) };
-    }
-
-    /// Enables `flaw` on this thread and disables all others.
-    #[cfg(debug_assertions)]
-    pub fn plant_flaw(flaw: Option<Flaw>) {
-        PLANTED.set(flaw);
-    }
-
-    /// Whether this bug is enabled.
-    #[cfg(debug_assertions)]
-    #[inline]
-    pub fn has_flaw(flaw: Flaw) -> bool {
-        PLANTED.get() == Some(flaw)
-    }
-
-    /// Whether this bug is enabled.
-    #[cfg(not(debug_assertions))]
-    #[inline(always)]
-    pub const fn has_flaw(_: Flaw) -> bool {
-        false
     }
 }
 

@@ -30,8 +30,6 @@ pub trait Actor: Sized + Unpin + 'static {
     fn started(&mut self, _ctx: &mut Context<Self>) {}
     /// Handles a message.
     fn receive(&mut self, from: Name, message: Self::Message, ctx: &mut Context<Self>);
-    /// Handles a message whose type is [`AsideTo`](crate::AsideTo) this actor.
-    fn receive_aside(&mut self, _message: Box<dyn Any + Send>, _ctx: &mut Context<Self>) {}
     /// Handles an expired timer.
     fn on_timer(&mut self, _timer: Self::Timer, _ctx: &mut Context<Self>) {}
     /// Called after handling all messages that were queued at the call of
@@ -156,6 +154,12 @@ impl<A: Actor> Context<A> {
         self.alarm.set(self.timers.values().min().copied());
     }
 
+    /// Says that this step has executed commands. On virtual time, the actor handles nothing more until they have taken theirs.
+    pub fn note_commands(&mut self, commands: u64) {
+        self.owed_time +=
+            self.node.command_time().get().map_or(Duration::ZERO, |it| *it * commands as u32);
+    }
+
     /// The actor's name.
     pub fn name(&self) -> Name {
         self.mailbox.name()
@@ -251,7 +255,7 @@ impl<A: Actor> Context<A> {
 
 fn seed_of(node: &Node, name: Name) -> u64 {
     // FNV-1a. Any hash works, as long as it is the same in every process.
-    let bytes = name.released();
+    let bytes = name.label();
     let start = 0xcbf2_9ce4_8422_2325 ^ node.seed(name.group);
     bytes.bytes().fold(start, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3))
 }

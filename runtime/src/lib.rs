@@ -37,7 +37,7 @@ mod disk_ledger;
 mod driver;
 mod durable_actor;
 mod gate;
-mod ledger;
+pub mod ledger;
 mod lock;
 mod mailbox;
 mod plain_actor;
@@ -50,12 +50,15 @@ mod trace;
 mod wire;
 
 pub use busy_links::BusyLinks;
+pub use busy_nodes::BusyNodes;
 pub use clock::HybridClock;
 pub use context::{Actor, Context, InjectedCrash};
+pub use disk_ledger::{DiskAccount, DiskLedger, DiskNeeds};
 pub use driver::{Driver, Effects, Ledger};
 pub use durable_actor::{DurableActor, JournalLink};
 pub use gate::Gate;
-pub use mailbox::{AsideTo, Delivery, Inspection, Mailbox, Sender};
+pub use lock::lock;
+pub use mailbox::{Delivery, Inspection, Mailbox, Sender};
 pub use plain_actor::{PlainActor, PlainCore};
 pub use quorate_protocol::{Class, Durability, DurableCore, Message, WireMessage, kinds};
 pub use registry::{CrashError, CrashMode, Fatal, Limits, Node, Observer};
@@ -65,51 +68,3 @@ pub use supervisor::PendingActor;
 pub use timings::{Timings, TimingsView};
 pub use trace::{Cause, Event, EventView, TraceBatch, Tracer};
 pub use wire::{DecodeError, Directory, Envelope, Inbox, Link, PeerSender, Peers, Transport};
-
-/// What only Quorate's own crates need. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        busy_nodes::BusyNodes,
-        disk_ledger::{DiskAccount, DiskLedger, DiskNeeds},
-        ledger::{Charge, Kind, Ledger},
-        lock::lock,
-    };
-
-    /// Locks the ledger of a node's memory.
-    pub fn ledger(node: &crate::Node) -> std::sync::MutexGuard<'_, Ledger> {
-        node.ledger()
-    }
-
-    /// Locks the ledger of a node's disk space.
-    pub fn disk_ledger(node: &crate::Node) -> std::sync::MutexGuard<'_, DiskLedger> {
-        node.disk_ledger()
-    }
-
-    /// Locks the list of the nodes that `node` knows to be busy.
-    pub fn busy_nodes(node: &crate::Node) -> std::sync::MutexGuard<'_, BusyNodes> {
-        node.busy_nodes()
-    }
-
-    /// The virtual time that a command takes. Only a simulator sets it.
-    pub fn command_time(node: &crate::Node) -> &std::sync::OnceLock<std::time::Duration> {
-        node.command_time()
-    }
-
-    /// Says that a step has executed commands. On virtual time, the actor handles nothing more until they have taken theirs.
-    pub fn note_commands(ctx: &mut crate::Context<impl crate::Actor>, commands: u64) {
-        ctx.owed_time += ctx
-            .node()
-            .command_time()
-            .get()
-            .map_or_else(Default::default, |it| *it * commands as u32);
-    }
-
-    /// The time that an actor has spent in all its steps.
-    pub fn run_time(stats: &crate::Stats) -> std::time::Duration {
-        stats.run_time()
-    }
-}
-
-/// The former name of [`HandledMessage`].
-pub type Handled = HandledMessage;

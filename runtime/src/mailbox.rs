@@ -51,25 +51,10 @@ impl actix::Message for Inspection {
     type Result = ();
 }
 
-/// A message of another type than the actor's own. See [`Mailbox::send_aside`].
-pub(crate) struct Aside {
-    pub(crate) cause: Cause,
-    pub(crate) message: Box<dyn Any + Send>,
-}
-
-impl actix::Message for Aside {
-    type Result = ();
-}
-
-/// Says that the actors with the message type `M` also take messages of this type. It serves the callers whose released
-/// signatures offer only that mailbox. Others use a successor of `M`.
-pub trait AsideTo<M>: Send + 'static {}
-
 /// An actor's address. It stays valid across restarts.
 pub struct Mailbox<M: Message> {
     pub(crate) deliver: Arc<dyn Fn(Name, M, Cause) + Send + Sync>,
     pub(crate) inspections: Recipient<Inspection>,
-    pub(crate) asides: Recipient<Aside>,
     pub(crate) stats: Arc<Stats>,
 }
 
@@ -78,7 +63,6 @@ impl<M: Message> Clone for Mailbox<M> {
         Mailbox {
             deliver: self.deliver.clone(),
             inspections: self.inspections.clone(),
-            asides: self.asides.clone(),
             stats: self.stats.clone(),
         }
     }
@@ -89,24 +73,6 @@ impl<M: Message> Mailbox<M> {
     /// terminated actor is dropped, as on a network.
     pub fn send(&self, from: Name, message: M) {
         (self.deliver)(from, message, trace::cause());
-    }
-
-    /// Returns an address of the same actor for messages of another type, which `send` passes on. So an actor whose message type
-    /// has a successor still takes the released one.
-    #[doc(hidden)]
-    pub fn redirect<T: Message>(
-        &self,
-        send: impl Fn(&Mailbox<M>, Name, T) + Send + Sync + 'static,
-    ) -> Mailbox<T> {
-        let (to, Mailbox { inspections, asides, stats, .. }) = (self.clone(), self.clone());
-        let deliver = Arc::new(move |from, message, _| send(&to, from, message));
-        Mailbox { deliver, inspections, asides, stats }
-    }
-
-    /// Enqueues a message for [`Actor::receive_aside`](crate::Actor::receive_aside), in order with the sender's other messages.
-    pub fn send_aside(&self, message: impl AsideTo<M>) {
-        #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
-        self.asides.do_send(Aside { cause: trace::cause(), message: Box::new(message) });
     }
 
     /// Reads from the actor's core after all earlier messages are handled. The query bypasses the

@@ -212,19 +212,23 @@ impl Node {
         &self.0.busy_links
     }
 
-    pub(crate) fn disk_ledger(&self) -> std::sync::MutexGuard<'_, DiskLedger> {
+    /// Locks the ledger of the node's disk space.
+    pub fn disk_ledger(&self) -> std::sync::MutexGuard<'_, DiskLedger> {
         lock(&self.0.disk_ledger)
     }
 
-    pub(crate) fn busy_nodes(&self) -> std::sync::MutexGuard<'_, BusyNodes> {
+    /// Locks the list of the nodes that are known to be busy.
+    pub fn busy_nodes(&self) -> std::sync::MutexGuard<'_, BusyNodes> {
         lock(&self.0.busy_nodes)
     }
 
-    pub(crate) fn command_time(&self) -> &OnceLock<Duration> {
+    /// The virtual time that a command takes. Only a simulator sets it.
+    pub fn command_time(&self) -> &OnceLock<Duration> {
         &self.0.command_time
     }
 
-    pub(crate) fn ledger(&self) -> std::sync::MutexGuard<'_, Ledger> {
+    /// Locks the ledger of the node's memory.
+    pub fn ledger(&self) -> std::sync::MutexGuard<'_, Ledger> {
         lock(&self.0.ledger)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng as _, RngCore, SeedableRng};
+use rand::{Rng as _, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 /// Random numbers from a seed: the only source of randomness of an actor.

@@ -85,7 +85,7 @@ pub struct PanicView {
 /// A summary of an actor.
 #[derive(Clone, Debug, Serialize)]
 pub struct ActorView {
-    /// Its name, as [`Name::released`] has it.
+    /// Its name, as [`Name::label`] has it.
     pub name: String,
     /// Messages waiting now.
     pub depth: u64,
@@ -129,11 +129,10 @@ pub(crate) enum OwnStep {
     Flush,
     Timer,
     Stall,
-    Aside,
 }
 
 /// The names of the [`OwnStep`] variants. Their counters follow those of the message kinds.
-const OWN_STEPS: [&str; 4] = ["Flush", "Timer", "Stall", "Aside"];
+const OWN_STEPS: [&str; 3] = ["Flush", "Timer", "Stall"];
 
 impl OwnStep {
     pub(crate) fn name(self) -> &'static str {
@@ -295,7 +294,7 @@ impl Stats {
     }
 
     /// The time that the actor has spent in all its steps.
-    pub(crate) fn run_time(&self) -> Duration {
+    pub fn run_time(&self) -> Duration {
         Duration::from_nanos(self.counts.iter().map(|counts| counts.run_ns.load(Relaxed)).sum())
     }
 
@@ -310,7 +309,7 @@ impl Stats {
             age_ns: self.now_ns().saturating_sub((busy & !(1 << 63)) >> 8),
         });
         ActorView {
-            name: self.name.released(),
+            name: self.name.label(),
             depth: enqueued.saturating_sub(handled),
             enqueued,
             handled,
@@ -342,7 +341,7 @@ impl Stats {
         let recent = lock(&self.recent).clone();
         let recent = recent.iter().map(|raw| HandledMessage {
             kind: self.kind(raw.kind as u64),
-            from: raw.from.released(),
+            from: raw.from.label(),
             wait_ns: raw.wait_ns,
             run_ns: raw.run_ns,
             at_ns: raw.at_ns,

@@ -22,7 +22,7 @@ use tokio::{
 
 use crate::{
     context::{Actor, Context, InjectedCrash},
-    mailbox::{Aside, Delivery, Inspection, Mailbox},
+    mailbox::{Delivery, Inspection, Mailbox},
     registry::{CrashMode, Fault, Node},
     stats::{OwnStep, Stats},
     trace::{Cause, Event},
@@ -186,14 +186,6 @@ impl<A: Actor> Handler<Inspection> for Supervised<A> {
     }
 }
 
-impl<A: Actor> Handler<Aside> for Supervised<A> {
-    type Result = ();
-
-    fn handle(&mut self, Aside { cause, message }: Aside, _: &mut Self::Context) {
-        self.own_step(OwnStep::Aside, cause, |actor, ctx| actor.receive_aside(message, ctx));
-    }
-}
-
 impl<A: Actor> Handler<Fault> for Supervised<A> {
     type Result = ();
 
@@ -240,7 +232,6 @@ impl<A: Actor> PendingActor<A> {
                 recipient.do_send(Delivery { from, enqueued_at, cause, message });
             }),
             inspections: context.address().recipient(),
-            asides: context.address().recipient(),
             stats,
         };
         PendingActor { context, node: node.clone(), mailbox }

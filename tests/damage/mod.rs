@@ -19,7 +19,7 @@ use std::{
 };
 
 use peak_alloc::PeakAlloc;
-use rand::{Rng as _, RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng as _, RngExt, SeedableRng, rngs::StdRng};
 
 #[global_allocator]
 static HEAP: PeakAlloc = PeakAlloc;

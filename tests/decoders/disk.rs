@@ -22,7 +22,7 @@ use quorate_protocol::{
     NodeId, Role, log::Index,
 };
 use quorate_redis::{DeltaRestore, Unsaved, snapshot_parts::units_of};
-use quorate_rsm::{At, Restored, StateMachine};
+use quorate_rsm::{At, ReplicatedMachine, Restored, machine::Section};
 use quorate_runtime::Sender;
 use quorate_shardmaster::{Configuration, ShardId};
 use serde::Serialize;
@@ -250,10 +250,10 @@ fn sharded() -> Machine {
         let groups = [one, two].map(|group| (group, vec![NodeId(1), NodeId(2)]));
         let (owners, groups) = (owners.to_vec(), groups.into());
         let next = Arc::new(Configuration { splits: 0, number, owners, groups });
-        machine.apply(At { index: Index(number), time_ms: 9 }, Command::Configure(next));
+        machine.execute_alone(At { index: Index(number), time_ms: 9 }, Command::Configure(next));
     }
     let give_up = Command::GiveUp { shard: ShardId(0), number: 2 };
-    assert_eq!(machine.apply(At { index: Index(3), time_ms: 9 }, give_up), Reply::Count(1));
+    assert_eq!(machine.execute_alone(At { index: Index(3), time_ms: 9 }, give_up), Reply::Count(1));
     machine
 }
 
@@ -273,7 +273,7 @@ pub(super) fn checkpoints() -> Target {
     let format = 4_u32.to_le_bytes().to_vec();
     let [coordinator, lender] = super::loans::exchange().midway;
     let mut samples = [Machine::whole(), sharded(), coordinator, lender].map(|machine| {
-        let machine = StateMachine::snapshot(&machine).flatten().collect::<Vec<u8>>();
+        let machine = machine.snapshot(Section::Whole).flatten().collect::<Vec<u8>>();
         [&format[..], &heading, &session(1), &session(1 << 60), &machine].concat()
     });
     samples[1] = restored(&[&samples[1]]).unwrap().writer().flatten().collect();
@@ -298,11 +298,11 @@ pub(super) fn images() -> Target {
     let samples = [0, 1, 40].map(|keys| {
         for number in 0..keys {
             let put = Op::command(["set".to_owned(), format!("key{number}"), "value".to_owned()]);
-            machine.apply(At { index: Index(7), time_ms: 9 }, Command::Op(put));
+            machine.execute_alone(At { index: Index(7), time_ms: 9 }, Command::Op(put));
         }
         let image = Image { part: 1, index: 7, bytes: 100, sum: 5 };
-        let head = StateMachine::head(&machine).flatten();
-        let content = head.chain(machine.image(1).flatten()).collect::<Vec<u8>>();
+        let head = machine.snapshot(Section::Head).flatten();
+        let content = head.chain(machine.snapshot(Section::Part(1)).flatten()).collect::<Vec<u8>>();
         [&manifest_head(&[image])[..], &content].concat()
     });
     let bound = Bound { base: 16 << 20, per_byte: 400 };
@@ -311,13 +311,13 @@ pub(super) fn images() -> Target {
         let again = manifest_head(&images);
         assert_eq!(Head::parse(&again).unwrap(), Head::Manifest(images.clone(), again.len()));
         // An empty table of shards, and an empty store.
-        let head: Vec<u8> = StateMachine::head(&Machine::whole()).flatten().collect();
+        let head: Vec<u8> = Machine::whole().snapshot(Section::Head).flatten().collect();
         let rest = &input[used..];
         let Some(rest) = rest.strip_prefix(&head[..]) else { return false };
         let restored = |pieces: &[&[u8]]| {
             let mut restore = Machine::restore();
             restore.feed(&head)?;
-            images.iter().try_for_each(|image| restore.image(image.part))?;
+            images.iter().try_for_each(|image| restore.begin_part(image.part))?;
             pieces.iter().try_for_each(|piece| restore.feed(piece))?;
             restore.finish()
         };
@@ -328,7 +328,10 @@ pub(super) fn images() -> Target {
             // A delta has more than one encoding.
             return false;
         }
-        assert_eq!(machine.image(image.part).flatten().collect::<Vec<u8>>(), rest);
+        assert_eq!(
+            machine.snapshot(Section::Part(image.part)).flatten().collect::<Vec<u8>>(),
+            rest
+        );
         true
     })
 }
@@ -403,7 +406,7 @@ pub(super) fn backups() -> Target {
         let (key, version) = (format!("key{number}"), (number + 1).to_string());
         let value = vec![b'v'; number as usize * 9];
         let op = Op::command([b"vrestore".to_vec(), key.into(), value, version.into()]);
-        whole.apply(At { index: Index(1), time_ms: 9 }, op.into());
+        whole.execute_alone(At { index: Index(1), time_ms: 9 }, op.into());
     }
     let samples = [Machine::whole(), whole, sharded()].map(sample);
     Target::new(samples.into(), &[b"QRBK", b"\x02", b"\x03"], Bound::SERDE, |input, rng| {

@@ -8,7 +8,7 @@ use quorate_protocol::{
     families::{Choice, Families, Pattern, Rule, Wishes},
     log::Index,
 };
-use quorate_rsm::{At, Caller, Scopes, StateMachine};
+use quorate_rsm::{At, Caller, ReplicatedMachine, Scopes, machine::Policy};
 use quorate_shardmaster::Configuration;
 
 /// The messages that two groups exchange for one command.
@@ -62,9 +62,9 @@ pub(super) fn exchange() -> Exchange {
             Machine::enter_log(&mut command, FeatureLevel::NEWEST);
             let (machine, at) = (&mut machines[place], At { index: Index(serial), time_ms: 9 });
             let caller = Caller { scope: machine.scope(&command), client_id: 1, serial, after: 0 };
-            machine.apply_for(at, caller, command, &mut scopes[place]);
-            let Some(outbox) = machine.take_outbox() else { continue };
-            for Envelope { to, message, .. } in *outbox.downcast::<Vec<Envelope>>().unwrap() {
+            machine.execute(at, caller, command, &mut scopes[place]);
+            let Some(outbox) = machine.take_envelopes() else { continue };
+            for Envelope { to, message, .. } in outbox {
                 let from = Peer { group: ids[place], nodes: vec![NodeId(1)] };
                 let sent = Message::Loans { from: from.clone(), messages: vec![message.clone()] };
                 // A decoded operation remembers its encoding.

@@ -76,6 +76,7 @@ fn frame_encoded(frame: &Frame<'_>) -> Vec<u8> {
         Frame::Welcome(welcome) => frame::encode_welcome(welcome, &mut out),
         Frame::Refuse { reason } => frame::encode_refuse(reason, &mut out),
         Frame::Outdated(outdated) => frame::encode_outdated(outdated, &mut out),
+        Frame::Clock(stamp_ms) => frame::encode_clock(NodeId(1), *stamp_ms, &mut out),
         Frame::Commits(commits) => frame::encode_commits(*commits, &mut out),
         Frame::Envelope { from, to, class, body } => {
             let body = Bytes::copy_from_slice(body);

@@ -48,6 +48,11 @@ pub(super) fn configurations() -> Target {
         feature_level_max: None,
         lossy_network: true,
         redirect: Redirect::Always,
+        zone: Some("a".into()),
+        memory_bytes: Some(1 << 30),
+        values_on_disk: true,
+        authority: None,
+        archive: None,
         nodes: (1..=3).map(peer).collect(),
         sharding: Some(Sharding {
             shards: 64,

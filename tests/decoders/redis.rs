@@ -4,16 +4,18 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_clerk::Outcome;
-use quorate_gateway::resp::{
-    Decoder, Protocol, ProtocolError, Value,
-    client::{AnswerDecoder, AnswerError, encode_command},
-    encode,
+use quorate_gateway::{
+    AnswerDecoder,
+    resp::{Decoder, Protocol, ProtocolError, Value, encode, encode_command},
 };
 use quorate_gateway::{
-    Connection, GatewayCall, Managed, Member, NodeInfo, Redirect, Session, Submission, Topology,
-    Work,
+    Connection, GatewayCall, Member, MembershipOutcome, NodeInfo, Redirect, Session, Submission,
+    Topology, Work,
 };
-use quorate_kvserver::{commands, commands::dump};
+use quorate_kvserver::{
+    Op,
+    commands::{self, dump},
+};
 use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::Configuration;
 
@@ -93,15 +95,15 @@ pub(super) fn requests() -> Target {
     })
 }
 
-fn answers_in(pieces: &[&[u8]]) -> (Vec<Value>, Option<AnswerError>) {
-    let (mut decoder, mut found) = (AnswerDecoder::new(), vec![]);
+fn answers_in(pieces: &[&[u8]]) -> (Vec<Value>, Option<std::io::ErrorKind>) {
+    let (mut decoder, mut found) = (AnswerDecoder::default(), vec![]);
     for piece in pieces {
         decoder.buffer().put_slice(piece);
         loop {
             match decoder.decode() {
                 Ok(Some(answer)) => found.push(answer),
                 Ok(None) => break,
-                Err(error) => return (found, Some(error)),
+                Err(error) => return (found, Some(error.kind())),
             }
         }
     }
@@ -139,7 +141,7 @@ pub(super) fn answers() -> Target {
         let (whole, error) = answers_in(&[input]);
         let in_pieces = answers_in(&rng.pieces(input));
         // Compare as text, because NaN is not equal to itself.
-        let shown = |found: &(Vec<Value>, Option<AnswerError>)| format!("{found:?}");
+        let shown = |found: &(Vec<Value>, Option<std::io::ErrorKind>)| format!("{found:?}");
         assert_eq!(shown(&in_pieces), shown(&(whole.clone(), error)), "pieces make a difference");
         for value in &whole {
             for protocol in [Protocol::Resp2, Protocol::Resp3] {
@@ -181,12 +183,12 @@ static TOPOLOGY: LazyLock<Topology> = LazyLock::new(|| {
     topology
 });
 
-/// Feeds chunks to a connection. Every operation completes with an unknown outcome.
+/// Feeds chunks to a connection. Every operation fails.
 fn connected(pieces: &[&[u8]]) -> ConnectionSummary {
     let node =
         NodeInfo { topology: TOPOLOGY.clone(), redirect: Redirect::Always, ..NodeInfo::default() };
     let session = Session::new(9, "10.0.0.5:1234".into(), "10.0.0.1:7001".into(), 0);
-    let (mut connection, mut client) = (Connection::new(session), AnswerDecoder::new());
+    let (mut connection, mut client) = (Connection::new(session), AnswerDecoder::default());
     let mut summary = ConnectionSummary::default();
     for piece in pieces {
         connection.feed(piece);
@@ -195,23 +197,31 @@ fn connected(pieces: &[&[u8]]) -> ConnectionSummary {
             let done = submissions.is_empty();
             for Submission { seq, work } in submissions {
                 match work {
-                    Work::Operate(_) => connection.complete(seq, Outcome::Unknown),
+                    Work::Operate(_) => {
+                        connection.complete(seq, Outcome::Refused(quorate_clerk::Refusal::NoQuorum))
+                    }
                     Work::Administer(_) => connection.administered(seq, Outcome::Unknown),
-                    Work::Manage(_) => connection.managed(seq, Managed::Unknown),
+                    Work::Manage(_) => connection.managed(seq, MembershipOutcome::Unknown),
                     Work::Gateway(GatewayCall::Connections(ref call)) => {
                         let own = connection.session().clone();
                         let (answer, _) = call.answer(own.id, [&own].into_iter(), &node);
-                        connection.told(seq, answer);
+                        connection.complete_call(seq, answer);
                     }
-                    Work::Gateway(_) => connection.told(seq, Value::OK),
+                    Work::Gateway(_) => connection.complete_call(seq, Value::OK),
                 }
-                summary.work.push(work);
+                // Reads that arrive together share an operation, and those behind a write go through the log.
+                match work {
+                    Work::Operate(Op::Atomic { conditions, ops }) if conditions.is_empty() => {
+                        summary.work.extend(ops.into_iter().map(Work::Operate));
+                    }
+                    work => summary.work.push(work),
+                }
             }
             let mut out = BytesMut::new();
             connection.drain_output(&mut out);
             let mix = |h: u64, b: &u8| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3);
             summary.sum = out.iter().fold(summary.sum, mix);
-            client.buffer().unsplit(out);
+            client.buffer().extend_from_slice(&out);
             while client.decode().expect("every answer can be read").is_some() {
                 summary.answers += 1;
             }

@@ -4,7 +4,6 @@ use std::{thread, time::Duration};
 
 use quorate_kvserver::HashSlot;
 use quorate_node::config::{Engine, GroupSpec, Sharding};
-use quorate_protocol::FeatureLevel;
 use quorate_test_support::size::sized;
 use redis::{Commands, Connection};
 
@@ -118,25 +117,6 @@ fn pipelines_and_blocking_commands_work_across_groups() {
         assert_eq!(moved.join().unwrap(), Ok("second".into()));
     });
     assert_eq!(connection.lrange(&taken, 0, -1), Ok(vec!["second".to_string()]));
-}
-
-/// The third group stays at the former feature level.
-#[test]
-fn cross_group_commands_fail_until_all_groups_have_the_feature_level() {
-    let mut cluster = apart(Engine::Paxos);
-    cluster.configs[2].feature_level_max = Some(FeatureLevel(2));
-    let keys = start(&mut cluster);
-    let (mut connection, [a, b, c]) = (cluster.connect(0), keys("key"));
-    connection.mset::<_, _, ()>(&[(&a, 1), (&b, 2), (&c, 3)]).unwrap();
-    assert_eq!(connection.mget(&[&a, &b, &c]), Ok([1, 2, 3]));
-    assert_eq!(connection.rename::<_, _, ()>(&a, &b).unwrap_err().code(), Some("CROSSSLOT"));
-    assert!(append_to(&b, &a, &mut connection).unwrap_err().to_string().contains("non local key"));
-    cluster.kill(2);
-    cluster.configs[2].feature_level_max = None;
-    cluster.start(2);
-    wait_until("the groups lend keys", || is_at_rest(&cluster).then_some(()));
-    assert_eq!(ask::<String>(&cluster, 0, &["RENAME", &c, &a]), "OK");
-    assert_eq!(connection.mget(&[&a, &b, &c]), Ok([Some(3), Some(2), None]));
 }
 
 /// `QUORATE_ITEMS=1000000` sets the size of the large keys.

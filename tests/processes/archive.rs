@@ -18,7 +18,7 @@ use std::{
 use quorate_node::config::Engine;
 use quorate_test_support::tools::skip;
 use quorate_tools::clock::wall_ms;
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng as _, SeedableRng, rngs::StdRng};
 use serde_json::{Value as Json, json};
 
 use crate::{

@@ -41,7 +41,7 @@ fn answer(address: SocketAddr, bytes: &[u8], length: usize) -> String {
 }
 
 fn garbage(seed: u64) -> Vec<u8> {
-    use rand::{RngCore, SeedableRng, rngs::StdRng};
+    use rand::{Rng as _, SeedableRng, rngs::StdRng};
     let mut bytes = vec![0; 64 * 1024];
     StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
     bytes

@@ -11,7 +11,7 @@ use crate::common::{
 use quorate_history::{Input, Operation, Outcome, Output};
 use quorate_node::config::Engine;
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
     (0..cluster.configs.len()).map(|i| cluster.resp(i)).collect()

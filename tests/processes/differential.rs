@@ -11,7 +11,7 @@ use std::{
     net::{SocketAddr, TcpStream},
 };
 
-use quorate_gateway::resp::client::AnswerDecoder;
+use quorate_gateway::AnswerDecoder;
 use quorate_kvserver::Value;
 use quorate_node::config::Engine;
 use quorate_test_support::servers::Version;
@@ -58,7 +58,7 @@ impl Server for Sockets {
             let socket = TcpStream::connect(node).expect("it listens");
             socket.set_nodelay(true).expect("a socket");
             socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
-            (socket, AnswerDecoder::new())
+            (socket, AnswerDecoder::default())
         });
         socket.write_all(requests).expect("it is sent");
         let (mut all, mut part) = (vec![], [0; 16 * 1024]);

@@ -21,7 +21,7 @@ use crate::common::{
 };
 use quorate_node::config::{Engine, NodeConfig};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// How long a request must stay unanswered to count as blocked, as in the labs.
 const SILENCE_MS: u64 = 3000;

@@ -8,7 +8,7 @@ use crate::common::{Cluster, ask, now, on_either_engine, pause, set_unreliable, 
 use quorate_kvserver::HashSlot;
 use quorate_node::config::{Engine, GroupSpec, Sharding};
 use quorate_shardmaster::ShardId;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const SHARDS: u16 = 10;
 const MASTERS: usize = 3;

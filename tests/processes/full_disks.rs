@@ -2,7 +2,7 @@
 
 use quorate_node::config::Engine;
 use quorate_tools::doctor::cures;
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng as _, SeedableRng, rngs::StdRng};
 
 use crate::{
     advice::{advises, is_healed},

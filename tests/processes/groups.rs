@@ -20,7 +20,7 @@ use crate::common::{
 use quorate_history::{Input, Operation, Outcome, Output};
 use quorate_node::config::Engine;
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const NODES: usize = 3;
 pub(crate) const GROUPS: u32 = 4;

@@ -18,7 +18,7 @@ use std::{
 };
 
 use quorate_protocol::NodeId;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use redis::{Cmd, Connection, ConnectionLike, FromRedisValue, Value};
 use serde_json::Value as Json;
 

@@ -120,7 +120,7 @@ fn any_node_shows_the_logs_and_mailboxes_of_all_nodes() {
         );
         assert!(
             fetch(cluster.debug(2), "/metrics").contains("n3/g1/steward"),
-            "a released label stays"
+            "the metric keeps its documented label"
         );
         for (node, number) in all::<Mailboxes>(via, "mailboxes?last=3").iter().zip(1..) {
             let journal = node

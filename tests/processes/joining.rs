@@ -2,12 +2,8 @@
 
 use std::net::SocketAddr;
 
-use quorate_protocol::FeatureLevel;
-
 use crate::{
-    common::{
-        Cluster, ask, free_address, joiner::Joiner, on_either_engine, quorate, run, wait_until,
-    },
+    common::{Cluster, ask, free_address, on_either_engine, quorate, run, wait_until},
     growth::{await_level, check_stock, fill, join, operate, progress, settled},
 };
 
@@ -22,33 +18,6 @@ fn the_placement_is_not_settled_while_a_node_joins() {
     operate(cluster.resp(0), &["members", "remove", "4"]);
     let said = operate(cluster.resp(1), &["shards", "status", "--wait"]);
     assert!(said.contains("nothing moves"), "{said}");
-}
-
-#[test]
-fn node_that_joins_during_an_upgrade_does_not_become_a_fourth_replica() {
-    let mut cluster = Cluster::new(3).fixed("joining");
-    // This node acts as a node of the previous version.
-    cluster.configs[2].feature_level_max = Some(FeatureLevel(3));
-    cluster.start_all();
-    let home = cluster.resp(0);
-    let mut four = Joiner::new(&cluster, "four");
-    four.start(home);
-    wait_until("the node asks", || {
-        let has_asked =
-            ["joining.json", "node.toml"].iter().any(|file| four.dir.join(file).exists());
-        has_asked.then_some(())
-    });
-    cluster.kill(2);
-    cluster.configs[2].feature_level_max = None;
-    cluster.start(2);
-    let plan = wait_until("the store is sharded", || {
-        // On a slow machine the join is refused before the level rises.
-        if four.child.as_mut()?.try_wait().unwrap().is_some() {
-            four.start(home);
-        }
-        progress(home)
-    });
-    assert_eq!(plan.replicas, 3);
 }
 
 #[test]

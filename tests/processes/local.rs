@@ -271,17 +271,25 @@ fn local_cluster_reports_a_lost_majority_and_stops_no_node() {
 }
 
 #[test]
-fn resumed_local_cluster_keeps_the_memory_that_its_operator_has_set() {
+fn resumed_local_cluster_keeps_the_keys_that_its_operator_has_set() {
     let home = TempDir::new().unwrap();
-    let (file, line) = (config_file(home.path(), 1), "memory_bytes = 1153433600\n");
+    let file = config_file(home.path(), 1);
+    let lines = ["memory_bytes = 1153433600\n", "feature_level_max = 13\n", "log = \"warn\"\n"];
     let run_once = || {
         let mut local = Local::start(home.path(), &["--port", "0", "--nodes", "1"]);
         local.ready();
         local.stop();
         std::fs::read_to_string(&file).unwrap()
     };
-    std::fs::write(&file, line.to_string() + &run_once()).unwrap();
-    assert!(run_once().contains(line));
+    std::fs::write(&file, lines.concat() + &run_once()).unwrap();
+    let resumed = run_once();
+    assert!(lines.iter().all(|line| resumed.contains(line)), "{resumed}");
+
+    let too_old = resumed.replace("feature_level_max = 13", "feature_level_max = 5");
+    std::fs::write(&file, &too_old).unwrap();
+    let (code, _, said) = run(quorate().args(["local", "--port", "0", "--dir"]).arg(home.path()));
+    assert!(code != Some(0) && said.contains("Set it to 13 or remove it"), "{said}");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), too_old);
 }
 
 #[test]

@@ -481,21 +481,6 @@ fn node_is_listed_under_its_advertised_address() {
     wait_until("it goes on alone", || joiner.log().matches("node 4 resumes").nth(1).map(|_| ()));
 }
 
-/// A sharded store refuses membership changes with a specific error, but lists its members.
-#[test]
-fn sharded_store_below_the_feature_level_lists_but_cannot_change_members() {
-    let mut cluster = Cluster::of(Engine::Raft, 3).sharded(2, 8);
-    cluster.configs[0].feature_level_max = Some(quorate_protocol::FeatureLevel(3));
-    cluster.start_all();
-    let (code, said) = members(cluster.resp(0), &["remove", "3"]);
-    assert!(code == Some(1) && said.contains("needs feature level 4"), "{said}");
-    let (code, said) = members(cluster.resp(0), &["list"]);
-    assert!(code == Some(0) && said.contains("shardmaster") && said.contains("g2"), "{said}");
-    let four = Joiner::new(&cluster, "four");
-    let (code, out, err) = run(&mut four.command(cluster.resp(0)));
-    assert!(code == Some(1) && err.contains("needs feature level 4"), "{out}{err}");
-}
-
 /// The other nodes may remove a node before it checks its own request. A stall forces that order.
 fn node_confirms_a_request_for_its_own_removal(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();

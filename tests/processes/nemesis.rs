@@ -26,7 +26,7 @@ use crate::{
 };
 use quorate_node::config::Engine;
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const NODES: usize = 3;
 const CLIENTS: u64 = 8;

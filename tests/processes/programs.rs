@@ -16,7 +16,7 @@ use std::{
 
 use quorate_node::config::{Engine, Redirect};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
     common::{

@@ -202,20 +202,14 @@ fn archives_and_backups_of_every_release_are_restored() {
     }
 }
 
-/// A cluster that is held at the first feature level has only strings, and `TYPE` says so.
 #[test]
-fn type_command_works_at_feature_level_1() {
-    let mut cluster = Cluster::new(3).fixed("the first feature level");
-    for config in &mut cluster.configs {
-        config.feature_level_max = Some(FeatureLevel::FIRST);
-    }
-    cluster.start_all();
-    let ask = |words: &[&str]| -> redis::RedisResult<String> {
-        redis::cmd(words[0]).arg(&words[1..]).query(&mut cluster.connect(1))
-    };
-    assert_eq!(ask(&["SET", "text", "some"]).unwrap(), "OK");
-    assert_eq!(ask(&["TYPE", "text"]).unwrap(), "string");
-    assert_eq!(ask(&["TYPE", "nothing"]).unwrap(), "none");
-    let refused = ask(&["RPUSH", "list", "a"]).unwrap_err().to_string();
-    assert!(refused.contains("feature level 1"), "{refused}");
+fn node_that_is_held_below_the_oldest_level_stops_before_it_changes_anything() {
+    let mut config = Cluster::new(1).configs[0].clone();
+    let home = tempfile::tempdir().unwrap();
+    (config.dir, config.feature_level_max) = (home.path().join("n1"), Some(FeatureLevel(5)));
+    let file = home.path().join("node.toml");
+    fs::write(&file, config.to_toml().unwrap()).unwrap();
+    let (code, _, said) = run(quorate().args(["node", "--config"]).arg(&file));
+    assert!(code.is_some_and(|it| it > 0) && said.contains("Set it to 13 or remove it"), "{said}");
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1, "only node.toml is there");
 }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use quorate_node::config::Engine;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
     common::{

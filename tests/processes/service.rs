@@ -11,7 +11,7 @@ use std::{
 };
 
 use quorate_node::{
-    process::{self, Ended},
+    process::{self, ExitReason},
     service::{
         Config, Engine, Error, Service,
         machine::{Context, Decoder, ReplicatedMachine, Section, Writer, decode_whole},
@@ -250,7 +250,7 @@ fn service_example_keeps_its_state_across_restarts() {
 #[test]
 fn running_a_node_inside_async_code_fails_with_advice() {
     let config = Cluster::new(1).configs.remove(0);
-    let ended = block_on(async { process::run(config, |_| {}, std::future::ready(())) });
-    let Err(Ended::Failed(why)) = ended else { panic!("{ended:?}") };
+    let ended = block_on(async { process::run(config, |_| {}, std::future::ready(()), None) });
+    let Err(ExitReason::Failed(why)) = ended else { panic!("{ended:?}") };
     assert!(why.contains("std::thread::spawn"), "{why}");
 }

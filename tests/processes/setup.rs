@@ -168,7 +168,7 @@ fn one_command_on_each_machine_makes_a_store_that_all_tools_reach_by_one_url() {
     for machine in &store.machines {
         let config = fs::read_to_string(machine.dir.join("node.toml")).unwrap();
         assert!(
-            config.contains("initial = false") && config.contains("nodes = \"require\""),
+            config.contains("bootstrap = false") && config.contains("nodes = \"require\""),
             "{config}"
         );
     }

@@ -91,7 +91,7 @@ fn acl_changes_work_before_and_after_a_feature_level_upgrade() {
         let groups = &mut config.sharding.as_mut().unwrap().groups;
         groups.iter_mut().for_each(|group| group.nodes = vec![group.group]);
     }
-    cluster.configs[1].feature_level_max = Some(FeatureLevel::GROWTH);
+    cluster.configs[1].feature_level_max = Some(FeatureLevel::OLDEST);
     start(&mut cluster);
     ask::<()>(&cluster, 0, &["MSET", "a", "1", "b", "2"]);
     ask::<()>(&cluster, 0, &["ACL", "SETUSER", "before"]);

@@ -322,9 +322,10 @@ fn only_the_gateway_knows_resp() {
         for (at, _) in code.match_indices("resp::") {
             let whole =
                 code[..at].chars().next_back().is_none_or(|c| !c.is_alphanumeric() && c != '_');
-            let through = ["quorate_gateway::", "quorate_redis::", "crate::"]
-                .iter()
-                .any(|path| code[..at].ends_with(path));
+            let statement = code[..at].rsplit(';').next().unwrap_or_default();
+            let through = ["quorate_gateway::", "quorate_redis::", "crate::"].iter().any(|path| {
+                statement.ends_with(path) || statement.contains(&format!("use {path}"))
+            });
             let own = ["actors/gateway/", "redis/store/"].iter().any(|dir| path.starts_with(dir));
             if whole && !own && !(client && through) {
                 offences.push(format!("{path}:{}", code[..at].matches('\n').count() + 1));

@@ -37,7 +37,7 @@ use quorate_protocol::{
     log::{Index, Position, Proposal, ProposalId},
 };
 use quorate_raft::{Entry, LogIndex, Payload, Record as Term, Term as Number};
-use quorate_rsm::{At, Restored, StateMachine};
+use quorate_rsm::{At, ReplicatedMachine, Restored, machine::Section};
 use quorate_runtime::Sender;
 use quorate_shardmaster::{Command as Administer, Configuration, ShardId, ShardMaster};
 use serde::{Serialize, de::DeserializeOwned};
@@ -52,7 +52,7 @@ const SEGMENT: &str = "/data/groups/g1/journal/00000000000000000001.seg";
 const OPTIONS: JournalOptions = JournalOptions { segment_bytes: 1024, zero_fill: false, seed: 9 };
 
 /// A file's content as text, or the reason for rejecting it.
-type Decoded = Result<String, Box<dyn Error>>;
+type Decoded = Result<String, Box<dyn Error + Send + Sync>>;
 
 /// A kind of file.
 struct Kind {
@@ -169,7 +169,7 @@ const KINDS: [Kind; 13] = [
     Kind {
         name: "image-store",
         format: IMAGE_FORMAT,
-        written: || atomic(&store().image(1).flatten().collect::<Vec<u8>>()),
+        written: || atomic(&store().snapshot(Section::Part(1)).flatten().collect::<Vec<u8>>()),
         read: read_image,
         path: "/data/image-1-3",
         newer: newer_header,
@@ -375,7 +375,7 @@ fn store() -> Machine {
     let mut machine = Machine::whole();
     for (key, at) in ["a", "key", "{tag}key"].into_iter().zip(1..) {
         let put = Op::command(["set", key, &format!("value {at}")].map(str::to_owned));
-        machine.apply(At { index: Index(at), time_ms: at }, Command::Op(put));
+        machine.execute_alone(At { index: Index(at), time_ms: at }, Command::Op(put));
     }
     machine
 }
@@ -389,10 +389,10 @@ fn shards() -> Machine {
         let groups = [one, two].map(|group| (group, vec![NodeId(1), NodeId(2)]));
         let (owners, groups) = (owners.to_vec(), groups.into());
         let next = Arc::new(Configuration { splits: 0, number, owners, groups });
-        machine.apply(At { index: Index(number), time_ms: 9 }, Command::Configure(next));
+        machine.execute_alone(At { index: Index(number), time_ms: 9 }, Command::Configure(next));
     }
     let give_up = Command::GiveUp { shard: ShardId(0), number: 2 };
-    machine.apply(At { index: Index(3), time_ms: 9 }, give_up);
+    machine.execute_alone(At { index: Index(3), time_ms: 9 }, give_up);
     machine
 }
 
@@ -409,15 +409,13 @@ fn masters() -> (ShardMaster, Vec<quorate_shardmaster::Reply>) {
         Administer::Join { groups: [nodes(1), nodes(2)].into() },
         Administer::Move { shard: ShardId(1), group: GroupId(2) },
     ];
-    let at = |index| At { index: Index(index), time_ms: 9 };
-    let replies = commands.into_iter().zip(1..).map(|(command, i)| machine.apply(at(i), command));
-    let replies = replies.collect();
+    let replies = commands.into_iter().map(|command| machine.execute(command)).collect();
     (machine, replies)
 }
 
 /// Builds a checkpoint with one session and one origin. It is assembled in format 4, then passed
 /// through the rsm's reader and writer.
-fn checkpoint<M: StateMachine>(machine: &M, replies: &[M::Reply]) -> Vec<u8> {
+fn checkpoint<M: ReplicatedMachine>(machine: &M, replies: &[M::Reply]) -> Vec<u8> {
     fn framed(what: &impl Serialize) -> Vec<u8> {
         let encoded = rmp_serde::to_vec(what).unwrap();
         [&(encoded.len() as u32).to_le_bytes(), &encoded[..]].concat()
@@ -427,13 +425,15 @@ fn checkpoint<M: StateMachine>(machine: &M, replies: &[M::Reply]) -> Vec<u8> {
     let heading = framed(&(position(), 60_u64, (origins, 50_u64), scopes));
     let replies: BTreeMap<u64, &M::Reply> = (3..).zip(replies).collect();
     let session = framed(&(1_u64 << 60, (3_u64, replies, 50_u64)));
-    let machine = machine.snapshot().flatten().collect::<Vec<u8>>();
+    let machine = machine.snapshot(Section::Whole).flatten().collect::<Vec<u8>>();
     let content = [&4_u32.to_le_bytes()[..], &heading, &session, &machine].concat();
     atomic(&rewritten::<M>(&content).unwrap())
 }
 
 /// Re-encodes a checkpoint in the current format.
-fn rewritten<M: StateMachine>(content: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
+fn rewritten<M: ReplicatedMachine>(
+    content: &[u8],
+) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
     let found = Arc::new(Mutex::new(None));
     let place = found.clone();
     let to = Sender::from_fn(move |_, restored| *place.lock().unwrap() = Some(restored));
@@ -444,7 +444,7 @@ fn rewritten<M: StateMachine>(content: &[u8]) -> Result<Vec<u8>, Box<dyn Error>>
     Ok(restored.writer().flatten().collect())
 }
 
-fn read_checkpoint<M: StateMachine>(file: &[u8]) -> Decoded {
+fn read_checkpoint<M: ReplicatedMachine>(file: &[u8]) -> Decoded {
     let disk = disk_with("/data/checkpoint-5", file);
     let content = read_atomic(disk.as_ref(), Path::new("/data/checkpoint-5"))?.unwrap();
     rewritten::<M>(&content).map(|content| content.escape_ascii().to_string())
@@ -454,11 +454,11 @@ fn read_image(file: &[u8]) -> Decoded {
     let disk = disk_with("/data/image-1-3", file);
     let content = read_atomic(disk.as_ref(), Path::new("/data/image-1-3"))?.unwrap();
     let mut restore = Machine::restore();
-    restore.feed(&Machine::whole().head().flatten().collect::<Vec<u8>>())?;
-    restore.image(1)?;
+    restore.feed(&Machine::whole().snapshot(Section::Head).flatten().collect::<Vec<u8>>())?;
+    restore.begin_part(1)?;
     restore.feed(&content)?;
     let machine = restore.finish()?;
-    Ok(machine.snapshot().flatten().collect::<Vec<u8>>().escape_ascii().to_string())
+    Ok(machine.snapshot(Section::Whole).flatten().collect::<Vec<u8>>().escape_ascii().to_string())
 }
 
 /// A backup of two groups, with part of one group omitted.

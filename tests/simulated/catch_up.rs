@@ -23,7 +23,7 @@ async fn filled(world: &World, cold: &[NodeId]) -> Client {
     world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
     cold.iter().for_each(|node| world.set_budget(*node, Some(1 << 19)));
     world.start_all(false);
-    while status(world, LATE).await.feature_level < FeatureLevel::ONE_STORE {
+    while status(world, LATE).await.feature_level < FeatureLevel::NEWEST {
         world.sleep_ms(50).await;
     }
     let client = Client::new(world, vec![PEER]);

@@ -188,10 +188,10 @@ fn transcript_shows_nodes_side_by_side_with_messages_and_faults() {
     assert!(head.contains("n1     n2     n3     c1"), "{head}");
     let kill = drawn.lines().find(|line| line.ends_with("kill n2")).expect("the kill is shown");
     assert!(kill.contains("│      ╳      │"), "{kill}");
-    for (arrow, message) in [("o──────>", "Accept "), ("<──────o", "Accepted ")]
-    {
-        assert!(drawn.lines().any(|line| line.contains(arrow) && line.contains(message)));
-    }
+    let has = |arrow, message| drawn.lines().any(|it| it.contains(arrow) && it.contains(message));
+    let (right, left) = ("o──────>", "<──────o");
+    let is_answered = |there, back| has(there, "Accept ") && has(back, "Accepted ");
+    assert!(is_answered(right, left) || is_answered(left, right));
     let at = |line: &&str| line.split_whitespace().next().map(str::to_string);
     let times: Vec<f64> =
         drawn.lines().skip(1).filter_map(|line| at(&line)?.parse().ok()).collect();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_clerk::Outcome;
+use quorate_clerk::{Order, Outcome};
 use quorate_kvserver::{Op, Reply, Value};
 use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_rsm::{Message as ToRsm, Status};
@@ -109,7 +109,8 @@ fn pipeline_sees_no_older_state_after_a_read_that_waited_for_the_disk() {
                 writer.put(&first, "changed").await;
             };
             world.disk(NODE).set_sync_delay(SLOW..=SLOW);
-            let (replies, ()) = tokio::join!(biased; client.pipeline_in(1, reads.into()), writes);
+            let (replies, ()) =
+                tokio::join!(biased; client.pipeline_in(Order::of(1), reads.into()), writes);
             let changed = Outcome::Done(Reply::Redis(Value::bulk("changed")));
             let replies = replies.expect("no clerk crashes");
             assert!(replies[0] != changed || replies[1] == changed, "{replies:?}");
@@ -152,7 +153,7 @@ fn clients_of_other_nodes_wait_for_a_node_whose_checkpoints_lag() {
             world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
             world.set_budget(NODE, budget);
             world.start_all(false);
-            let is_new = |status: Status| status.feature_level >= FeatureLevel::ONE_STORE;
+            let is_new = |status: Status| status.feature_level == FeatureLevel::NEWEST;
             while !world.status(NODE).await.is_some_and(is_new) {
                 world.sleep_ms(50).await;
             }

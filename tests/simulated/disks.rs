@@ -211,8 +211,8 @@ fn checkpoint_aborted_by_a_full_disk_is_retried_later() {
         let before = taken(&world);
         leave(&world, node, Some(10_000));
         // A short entry makes a change that is larger than the free space, and than the log.
-        let outcome =
-            client.run(quorate_kvserver::Op::command(["setrange", "key0", "80000", "x"])).await;
+        let script = "return redis.call('append', KEYS[1], string.rep('y', 78001))";
+        let outcome = client.run(Op::command(["eval", script, "1", "key0"])).await;
         assert_eq!(outcome, Outcome::Done(Reply::Redis(Value::Integer(80_001))));
         for round in 0..10 {
             stored(&client, "more", format!("{round}").repeat(1500)).await;

@@ -251,7 +251,8 @@ fn dk_10_one_server_loses_disk_and_restarts() {
 }
 
 fn disk_space(name: &str, appends: bool) {
-    let options = Options { log_bytes_max: 2048, ..servers(3) };
+    // The images have the size of a real node's. With tiny ones, this little data would be saved like a large store's, in deltas.
+    let options = Options { log_bytes_max: 2048, image_bytes_max: 1 << 20, ..servers(3) };
     row(name, 2, options, async |disks| {
         let world = disks.world();
         let [mut k1, mut k2, mut k3, mut k4] =

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use quorate_clerk::Outcome;
-use quorate_dashboard::internal::{Report, Reports};
+use quorate_dashboard::{Report, Reports};
 use quorate_kvserver::{Op, Reply, Value};
 use quorate_node::config::Engine;
 use quorate_protocol::{FeatureLevel, NodeId};

@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use quorate_clerk::{MAY_BUNDLE, Outcome};
+use quorate_clerk::{Order, Outcome};
 use quorate_kvserver::{Op, Reply, Value};
 use quorate_node::config::Engine;
 use quorate_protocol::{
@@ -63,7 +63,7 @@ fn disorder(engine: Engine, seed: u64, is_spread: bool) -> Option<Vec<i64>> {
         let is_over = Rc::new(Cell::new(false));
         let keep = async |client: &Client, ops: Vec<Op>| {
             while !is_over.get() {
-                client.pipeline_in(1 | MAY_BUNDLE, ops.clone()).await;
+                client.pipeline_in(Order::bundled(1), ops.clone()).await;
                 world.sleep_ms(world.below(3)).await;
             }
         };
@@ -73,7 +73,7 @@ fn disorder(engine: Engine, seed: u64, is_spread: bool) -> Option<Vec<i64>> {
             let mut found = None;
             for _ in 0..100 {
                 let outcomes = reader
-                    .pipeline_in(1 | MAY_BUNDLE, lengths.clone())
+                    .pipeline_in(Order::bundled(1), lengths.clone())
                     .await
                     .expect("no clerk crashes");
                 let lengths: Vec<i64> = outcomes.iter().map(number).collect();
@@ -119,7 +119,7 @@ fn pipeline_keeps_per_key_order_despite_shard_moves_and_message_loss() {
                     (0..200).map(|_| lab.world.below(SHARDS.into()) as u16).collect();
                 let ops = shards.iter().map(|shard| command(&["incr", &key(*shard, "")]));
                 let outcomes = writer
-                    .pipeline_in(1 | MAY_BUNDLE, ops.collect())
+                    .pipeline_in(Order::bundled(1), ops.collect())
                     .await
                     .expect("no clerk crashes");
                 for (shard, outcome) in shards.into_iter().zip(&outcomes) {
@@ -172,7 +172,8 @@ fn overtakers(engine: Engine, seed: u64, is_moving: bool) -> usize {
                 };
                 let expected: Vec<i64> = keys.iter().map(count).collect();
                 let ops = keys.iter().map(|key| command(&["incr", key])).collect();
-                let outcomes = client.pipeline_in(stream, ops).await.expect("no clerk crashes");
+                let outcomes =
+                    client.pipeline_in(Order::of(stream), ops).await.expect("no clerk crashes");
                 let wrong = outcomes.iter().map(number).zip(expected).filter(|(is, due)| is != due);
                 overtakers.set(overtakers.get() + wrong.count());
                 world.sleep_ms(world.below(20)).await;

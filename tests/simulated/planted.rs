@@ -16,10 +16,7 @@ use std::{
 };
 
 use quorate_node::config::Engine;
-use quorate_protocol::{
-    internal::{Flaw, plant_flaw},
-    planted_bugs::{Bug, plant},
-};
+use quorate_protocol::planted_bugs::{Bug, plant};
 use quorate_sim::{
     ENGINES,
     chaos::{Failed, Plan, Profile, Schedule, play, play_traced, shrink, transcript},
@@ -82,8 +79,9 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
 /// Bugs that random simulation rarely or never triggers. Dedicated tests find them: persistence's
 /// `scrub.rs` and `reuse.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
 /// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `archive.rs`, `catch_up.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
-/// the exactly-once model, and the model of loans.
-const ELSEWHERE: [Bug; 38] = [
+/// the kvserver's `loans.rs`, the exactly-once model, and the model of loans.
+const ELSEWHERE: [Bug; 39] = [
+    Bug::DeferredWriteOvertaken,
     Bug::LogNotSpooled,
     Bug::ReusedBeforeSync,
     Bug::StampIgnoresCauses,
@@ -160,9 +158,9 @@ fn assert_clean(schedule: &Schedule) {
     }
 }
 
-/// Returns the bugs that the simulator must find.
+/// Returns the bugs that have a schedule. Those in batches, searches and waiters come last, and have tests of their own.
 fn simulated_bugs() -> impl Iterator<Item = Bug> {
-    Bug::ALL.iter().copied().filter(|bug| !ELSEWHERE.contains(bug))
+    Bug::ALL.iter().copied().filter(|bug| !ELSEWHERE.contains(bug) && *bug < Bug::PartsReversed)
 }
 
 fn folder() -> PathBuf {
@@ -299,24 +297,22 @@ fn simulator_finds_every_planted_bug() {
 #[test]
 #[ignore = "long"]
 fn simulator_finds_the_bugs_that_are_planted_in_batches() {
-    for flaw in [
-        Flaw::PartsReversed,
-        Flaw::PartsRunTwice,
-        Flaw::KeysNotHeld,
-        Flaw::JointRepeated,
-        Flaw::SessionUnchecked,
-        Flaw::SessionCheckedEarly,
+    for bug in [
+        Bug::PartsReversed,
+        Bug::PartsRunTwice,
+        Bug::KeysNotHeld,
+        Bug::JointRepeated,
+        Bug::SessionUnchecked,
+        Bug::SessionCheckedEarly,
     ] {
         let schedules = (0..DRAWS).map(|turn| {
             draw(ENGINES[turn as usize % 2], turn, (3, false), "newest,loss,delays,partitions")
         });
-        plant_flaw(Some(flaw));
         let found =
-            schedules.zip(1..).find_map(|(run, runs)| Some((finding(&run, None)?, run, runs)));
-        plant_flaw(None);
-        let (failed, schedule, runs) = found.unwrap_or_else(|| panic!("{flaw:?} was not found"));
-        println!("{flaw:?}: {} after {runs} runs", failed.violation.rule);
-        assert_eq!(failed.violation.rule, "transfers-are-serializable", "{flaw:?}");
+            schedules.zip(1..).find_map(|(run, runs)| Some((finding(&run, Some(bug))?, run, runs)));
+        let (failed, schedule, runs) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+        println!("{bug:?}: {} after {runs} runs", failed.violation.rule);
+        assert_eq!(failed.violation.rule, "transfers-are-serializable", "{bug:?}");
         assert_clean(&schedule);
     }
 }

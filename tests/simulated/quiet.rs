@@ -99,9 +99,10 @@ fn put_costs_one_round_trip_and_one_sync_per_replica() {
             let options = Options { log_bytes_max, keep_trace: true, ..Options::servers(servers) };
             run(seed, options, async |world| {
                 world.start_all(false);
-                let client = Client::new(&world, vec![NodeId(1)]);
-                client.put("k", "first").await;
-                assert_eq!(status(&world, NodeId(1)).await.leader, Some(1));
+                Client::new(&world, world.servers()).put("k", "first").await;
+                let leader = status(&world, NodeId(1)).await.leader.expect("a put has a leader");
+                let client = Client::new(&world, vec![NodeId(leader)]);
+                client.put("k", "second").await;
                 world.sleep_ms(2000).await;
 
                 let syncs = |node: &NodeId| world.node(*node).owners.syncs();

@@ -19,7 +19,7 @@ use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::Outcome;
 use quorate_runtime::CrashMode;
 use quorate_shardmaster::{Configuration, ShardId};
-use quorate_sim::{Client, Options, Recorded, Sharding, internal::Entrance};
+use quorate_sim::{Client, Entrance, Options, Recorded, Sharding};
 use quorate_test_support::size::{sample, sized};
 use tokio::time::timeout;
 

@@ -10,8 +10,8 @@ use std::{
     sync::Arc,
 };
 
-use quorate_protocol::{GroupId, NodeId, log::Index};
-use quorate_rsm::{At, StateMachine};
+use quorate_protocol::{GroupId, NodeId};
+use quorate_rsm::ReplicatedMachine;
 use quorate_shardmaster::{Command, Configuration, Plan, Refusal, Reply, ShardId, ShardMaster};
 use quorate_sim::{
     ENGINES, Options, for_each_seed,
@@ -444,8 +444,8 @@ fn invalid_shardmaster_command_creates_no_configuration() {
 
 #[test]
 fn revision_needs_the_newest_plan_and_a_whole_split() {
-    let (mut master, at) = (ShardMaster::default(), At { index: Index(1), time_ms: 0 });
-    master.apply(at, Command::Form { shards: SHARDS });
+    let mut master = ShardMaster::default();
+    master.execute(Command::Form { shards: SHARDS });
     let revise = |plan: u64, number: u64, shards: usize| Command::Revise {
         plan: Arc::new(Plan { number: plan, is_splitting: true, ..Plan::default() }),
         configuration: Arc::new(Configuration {
@@ -461,7 +461,7 @@ fn revision_needs_the_newest_plan_and_a_whole_split() {
         (revise(1, 1, 20), Reply::Done { number: 1 }),
         (revise(1, 1, 20), Reply::Refused(Refusal::Outdated)),
     ] {
-        assert_eq!(master.apply(at, command), reply);
+        assert_eq!(master.execute(command), reply);
     }
     let newest = master.query(&Command::Query { number: None });
     assert!(

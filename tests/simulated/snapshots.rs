@@ -341,9 +341,14 @@ fn lagging_member_fetches_only_changed_images() {
                     world.sleep_ms(200).await;
                 }
                 assert!(installed(&world, N3).await > 0, "it came back by the log, which is gone");
-                // The changed keys are in a few images of one or two parts each.
+                // The changed keys are in a few images and their deltas, of one or two parts each.
                 let asked = asked_images(&world) - before.1;
-                assert!((1..=12).contains(&asked), "{asked} questions for {} images", there.len());
+                let most = there.len() as u64 / 2;
+                assert!(
+                    (1..=most).contains(&asked),
+                    "{asked} questions for {} images",
+                    there.len()
+                );
                 assert!(parts(&world) - before.0 >= asked);
                 converged(&world).await;
                 for node in world.servers() {

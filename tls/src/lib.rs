@@ -13,15 +13,12 @@
 
 mod authority;
 mod credentials;
-mod deprecated;
 mod error;
 mod fingerprint;
 mod handshakes;
 mod renaming;
 mod trust;
 
-#[expect(deprecated, reason = "released paths")]
-pub use self::deprecated::{holds_until, names_host, of_client};
 pub use self::{
     authority::{Authority, KeyPair, LOCAL_HOSTS},
     credentials::{

@@ -49,7 +49,7 @@ pub enum Error {
     HistoryFile(PathBuf, io::Error),
     /// The system gives no random number for the history's keys.
     #[error(transparent)]
-    Random(#[from] rand::rand_core::OsError),
+    Random(#[from] rand::rngs::SysError),
     /// The runtime cannot start.
     #[error(transparent)]
     Runtime(io::Error),

@@ -8,7 +8,6 @@ mod archive;
 mod catch_up;
 mod certificates;
 mod cold;
-#[doc(hidden)]
 pub mod cures;
 mod directory;
 mod finding;
@@ -24,7 +23,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_dashboard::Health;
-use quorate_node::config::{NodeFile, Peer};
+use quorate_node::config::{NodeConfig, Peer};
 
 pub use self::finding::{Section, show, to_json};
 use self::running::NodeState;
@@ -59,7 +58,7 @@ pub fn examine(named: Option<&Path>, local: &[String]) -> Result<Vec<Section>, N
     let (mut sections, mut process, mut own) = (vec![], None, None);
     let mut url = None;
     for file in &files {
-        let whole = match NodeFile::read(file) {
+        let whole = match NodeConfig::read(file) {
             Ok(whole) => whole,
             Err(error) => {
                 let findings = vec![settings::unreadable(&error)];
@@ -67,7 +66,7 @@ pub fn examine(named: Option<&Path>, local: &[String]) -> Result<Vec<Section>, N
                 continue;
             }
         };
-        let config = &whole.config;
+        let config = &whole;
         if let Some(tls) = &config.tls {
             // The certificate check reports an unusable file.
             let _ = encryption::trust(Some(tls.ca.clone()));
@@ -115,8 +114,8 @@ fn examine_cluster(own: Option<u32>, nodes: &[Peer], url: Option<&str>) -> Secti
 }
 
 /// Examines one node on this machine.
-fn examine_node(file: &Path, whole: &NodeFile, node: &NodeState) -> Section {
-    let config = &whole.config;
+fn examine_node(file: &Path, whole: &NodeConfig, node: &NodeState) -> Section {
+    let config = &whole;
     let mut findings = vec![running::judge(node)];
     findings.extend(settings::examine(file, config, node.is_up));
     findings.extend(directory::examine(file, config));

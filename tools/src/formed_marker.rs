@@ -16,14 +16,14 @@ use std::path::{Path, PathBuf};
 use quorate_node::config::NodeConfig;
 use serde::{Deserialize, Serialize};
 
-use crate::atomic_file::write_file;
+use quorate_persistence::write_file;
 
 /// The marker's content, stored as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Formed {
     format: u32,
     dir: PathBuf,
-    /// The device number, kept for older versions. It may belong to another disk after a reboot.
+    /// The device number, which format 1 has in place of the volume. It may belong to another disk after a reboot.
     device: u64,
     /// Present since format 2.
     #[serde(default)]

@@ -1,8 +1,8 @@
 //! An HTTP/1.1 client for the debug endpoints. It sends one request per connection, and buffers or
 //! streams the response.
 
-mod exchange;
 mod local_token;
+mod transport;
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -12,10 +12,12 @@ use std::time::Duration;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 use serde::de::DeserializeOwned;
-use ureq_proto::http::Request;
+use ureq::{
+    Body,
+    http::{Request, Response},
+};
 
-pub use self::exchange::Stream;
-use self::exchange::{Connection, Failure, exchange};
+use self::transport::{Connection, RedisError, agent};
 use crate::tcp::connect;
 use crate::{encryption, login};
 
@@ -27,6 +29,9 @@ const LIMIT: Duration = Duration::from_secs(3);
 const STREAM_LIMIT: Duration = Duration::from_secs(30);
 /// The maximum size of a buffered response.
 const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// A response body. A truncated body is an error.
+pub type Stream = ureq::BodyReader<'static>;
 
 /// Why a debug endpoint gave no usable response. The first field of each variant is the address.
 #[derive(Debug, thiserror::Error)]
@@ -135,18 +140,17 @@ impl Server {
         Ok((connection, peer))
     }
 
-    /// Sends a request. Returns the status and the body.
     fn send(
         &self,
         method: &str,
         path_and_body: (&str, &[u8]),
         limit: Duration,
-    ) -> Result<(u16, Stream), Error> {
-        let (status, body) = self.send_once(method, path_and_body, limit, |_| None)?;
-        if !matches!(status, 401 | 403) || !self.is_debug_port {
-            return Ok((status, body));
+    ) -> Result<Response<Body>, Error> {
+        let response = self.send_once(method, path_and_body, limit, |_| None)?;
+        if !matches!(response.status().as_u16(), 401 | 403) || !self.is_debug_port {
+            return Ok(response);
         }
-        let refusal = serde_json::from_reader(body.take(ANSWER_BYTES_MAX)).unwrap_or_default();
+        let refusal = serde_json::from_reader(bounded(response)).unwrap_or_default();
         self.send_once(method, path_and_body, limit, |peer| {
             local_token::authorization(&refusal, peer)
         })
@@ -159,22 +163,28 @@ impl Server {
         (path, body): (&str, &[u8]),
         limit: Duration,
         login: impl FnOnce(SocketAddr) -> Option<String>,
-    ) -> Result<(u16, Stream), Error> {
+    ) -> Result<Response<Body>, Error> {
         let (connection, peer) = self.connect(limit).map_err(|error| self.unreachable(error))?;
         let authorization = login(peer).or_else(|| self.authorization.clone());
-        let head =
-            [("host", &self.host[..]), ("connection", "close"), ("accept", "application/json")];
+        let head = [("connection", "close"), ("accept", "application/json"), ("host", &self.host)];
         let head = head.into_iter().chain(authorization.as_deref().map(|it| ("authorization", it)));
-        let length = body.len().to_string();
-        let head = head.chain((method != "GET").then_some(("content-length", &length[..])));
-        let request = Request::builder().method(method).uri(path);
+        let request = Request::builder().method(method).uri(format!("http://{}{path}", self.host));
         let request = head.fold(request, |request, (name, value)| request.header(name, value));
-        let request = request.body(body).map_err(|error| {
-            Error::Refused(self.host.clone(), format!("cannot request {path:?}: {error}"))
-        })?;
-        exchange(connection, request).map_err(|failure| match failure {
-            Failure::Io(error) => self.unreachable(error),
-            Failure::NotHttp(answer) => not_http(&self.host, &answer),
+        let response = match method {
+            "GET" => request.body(()).map(|request| agent(connection).run(request)),
+            _ => request.body(body).map(|request| agent(connection).run(request)),
+        };
+        let refused = |why: String| Error::Refused(self.host.clone(), why);
+        let response =
+            response.map_err(|error| refused(format!("cannot request {path:?}: {error}")))?;
+        response.map_err(|error| match error {
+            ureq::Error::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                match error.downcast::<RedisError>() {
+                    Ok(answer) => refused(answer.to_string()),
+                    Err(error) => self.unreachable(error),
+                }
+            }
+            _ => Error::NotHttp(self.host.clone()),
         })
     }
 
@@ -188,8 +198,9 @@ impl Server {
     }
 
     fn request(&self, method: &str, path_and_body: (&str, &[u8])) -> Result<Answer, Error> {
-        let (status, body) = self.send(method, path_and_body, LIMIT)?;
-        match io::read_to_string(body.take(ANSWER_BYTES_MAX)) {
+        let response = self.send(method, path_and_body, LIMIT)?;
+        let status = response.status().as_u16();
+        match io::read_to_string(bounded(response)) {
             Ok(body) => Ok(Answer { status, body }),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 Err(Error::NotHttp(self.host.clone()))
@@ -208,15 +219,8 @@ impl Server {
     }
 }
 
-/// A client port answers in RESP if it requires TLS, or if its version is older.
-fn not_http(host: &str, answer: &[u8]) -> Error {
-    match answer.strip_prefix(b"-ERR this node") {
-        Some(rest) => Error::Refused(
-            host.into(),
-            format!("this node{}", String::from_utf8_lossy(rest).trim_end()),
-        ),
-        None => Error::NotHttp(host.into()),
-    }
+fn bounded(response: Response<Body>) -> impl Read {
+    response.into_body().into_reader().take(ANSWER_BYTES_MAX)
 }
 
 /// Fetches the JSON at `path` from `base`. Any status but 200 is an error.
@@ -247,12 +251,14 @@ pub fn post(base: &str, path: &str, body: &[u8]) -> Result<Answer, Error> {
 pub fn stream(base: &str, path: &str) -> Result<Stream, Error> {
     let server = Server::at(base)?;
     let host = server.host.as_str();
-    let (status, body) = server.send("GET", (path, &[]), STREAM_LIMIT)?;
-    if status == 200 && body.is_chunked() {
-        return Ok(body);
+    let response = server.send("GET", (path, &[]), STREAM_LIMIT)?;
+    let status = response.status().as_u16();
+    // Only chunks show where a stream ends.
+    if status == 200 && response.headers().contains_key("transfer-encoding") {
+        return Ok(response.into_body().into_reader());
     }
     // Report the HTTP error even if its body is unreadable.
-    let body = io::read_to_string(body.take(ANSWER_BYTES_MAX)).unwrap_or_default();
+    let body = io::read_to_string(bounded(response)).unwrap_or_default();
     let reason = Answer { status, body }.reason();
     Err(match status {
         401 | 403 => Error::Status(host.into(), status, reason),
@@ -294,10 +300,9 @@ mod tests {
     }
 
     fn parse(response: &'static [u8]) -> Option<Answer> {
-        let request = Request::post("/").header("host", "a:1").header("content-length", "0");
-        let (status, body) =
-            exchange(Box::new(Trickle(response)), request.body(&[][..]).unwrap()).ok()?;
-        Some(Answer { status, body: io::read_to_string(body).ok()? })
+        let response = agent(Box::new(Trickle(response))).post("http://a:1/").send_empty().ok()?;
+        let status = response.status().as_u16();
+        Some(Answer { status, body: io::read_to_string(bounded(response)).ok()? })
     }
 
     #[test]

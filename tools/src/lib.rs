@@ -3,7 +3,6 @@
 //! The other modules are helpers that these tools share with the other subcommands: requests to
 //! nodes, the clock, pipes and terminal output. The tools are clients of a node and run no actor.
 
-mod atomic_file;
 pub mod bench;
 pub mod clock;
 pub mod doctor;
@@ -24,9 +23,3 @@ pub mod records;
 pub mod remote;
 pub mod status;
 pub mod tcp;
-
-/// What only Quorate's own crates need. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::atomic_file::write_file;
-}

@@ -14,7 +14,7 @@ use crate::{http, tcp::reached};
 pub struct Status {
     /// The node's number.
     pub node: u32,
-    /// The cluster id. Older versions omit it.
+    /// The cluster id. A status that [`Status::of`] has summed up has none.
     #[serde(default)]
     pub cluster: Option<String>,
     /// The node that leads, if one is known.

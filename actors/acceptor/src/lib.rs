@@ -59,7 +59,6 @@
 mod actor;
 mod ballot_clock;
 mod core;
-mod deprecated;
 mod membership;
 mod messages;
 
@@ -71,6 +70,3 @@ pub use membership::{
     is_former, is_own, pending_until, ruler,
 };
 pub use messages::*;
-
-/// The former name of [`VoterState`].
-pub type Known = VoterState;

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use derive_more::{Display, From};
-use quorate_protocol::internal::labelled;
-use quorate_protocol::{Durability, Fenced, Member, NodeId, Protocol, log::Proposal};
+use quorate_protocol::labelled;
+use quorate_protocol::{Durability, Fenced, Member, NodeId, log::Proposal};
 use serde::{Deserialize, Serialize};
 
 /// A ballot: a proposer and one of its rounds. Ballots are totally ordered. No two proposers share one, and a proposer
@@ -369,13 +369,6 @@ quorate_protocol::kinds!(Message {
 impl quorate_protocol::WireMessage for Message {
     fn class(&self) -> quorate_protocol::Class {
         quorate_protocol::Class::Request
-    }
-
-    fn protocol(&self) -> Protocol {
-        match self {
-            Message::KeepTime { .. } => Protocol::ONE_STORE,
-            _ => Protocol::OLDEST,
-        }
     }
 
     fn is_urgent(&self) -> bool {

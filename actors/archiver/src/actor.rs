@@ -69,7 +69,7 @@ impl Archiver {
                 Effect::Ask(group, request) => {
                     if let Some(rsm) = rsms.get_or_insert_with(|| (self.wiring.rsms)()).get(&group)
                     {
-                        ask(rsm, request, &self.wiring, ctx);
+                        ask(rsm, request, ctx);
                     }
                 }
                 Effect::Start(task, number, work) => {
@@ -92,11 +92,8 @@ impl Archiver {
     }
 }
 
-fn ask(rsm: &Mailbox<ToRsm<Machine>>, request: Request, wiring: &Wiring, ctx: &Context<Archiver>) {
-    let send = |message| match (wiring.address)(rsm.name().group) {
-        Some(address) => address.send(ctx.name(), message),
-        None => rsm.send_aside(message),
-    };
+fn ask(rsm: &Mailbox<ToRsm<Machine>>, request: Request, ctx: &Context<Archiver>) {
+    let send = |message| rsm.send(ctx.name(), ToRsm::Archiving(message));
     match request {
         Request::Follow => {
             send(follow(ctx.mailbox()));

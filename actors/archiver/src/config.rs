@@ -6,7 +6,7 @@ use quorate_archive::Status;
 use quorate_kvserver::Machine;
 use quorate_persistence::Disk;
 use quorate_protocol::{GroupId, NodeId};
-use quorate_rsm::{Archiving, Message as ToRsm};
+use quorate_rsm::Message as ToRsm;
 use quorate_runtime::{Mailbox, Sender, Transport};
 
 use crate::{Limits, tail::Tail};
@@ -56,8 +56,6 @@ pub struct Wiring {
     pub jobs: Sender<Job>,
     /// Receives the status whenever it may have changed.
     pub status: Sender<Status>,
-    /// Finds the typed address of one of `rsms`. A released program has none, and uses their second channel.
-    pub(crate) address: Arc<dyn Fn(GroupId) -> Option<Sender<Archiving>>>,
     /// Hands the waiting entries from an archiver that has crashed to the next. They may be the last copies.
     pub(crate) tails: Rc<Cell<BTreeMap<GroupId, Tail>>>,
 }
@@ -77,18 +75,7 @@ impl Wiring {
             rsms: Arc::new(rsms),
             jobs,
             status,
-            address: Arc::new(|_| None),
             tails: Rc::default(),
         }
-    }
-
-    /// Tells where each replica takes the archiver's messages.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn addressing(
-        self,
-        address: impl Fn(GroupId) -> Option<Sender<Archiving>> + 'static,
-    ) -> Wiring {
-        Wiring { address: Arc::new(address), ..self }
     }
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_archive::{Archive, ArchiveError, SegmentName, Setting, Span, Status, Timeline};
-use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, log::Index};
+use quorate_protocol::{GroupId, Name, NodeId, log::Index};
 use quorate_runtime::Sender;
 
 use self::{
@@ -371,7 +371,7 @@ impl ArchiverCore {
         match (answer, self.replicas.get_mut(&group)) {
             (Answer::Status(status), Some(replica)) => {
                 let leads = status.leader.is_some_and(|leader| NodeId(leader).machine() == self.me);
-                replica.is_leader = leads && status.feature_level >= FeatureLevel::ONE_STORE;
+                replica.is_leader = leads && status.feature_level.is_served();
                 (replica.applied, replica.state_bytes) = (Index(status.applied), status.size.1);
             }
             (Answer::Partners(partners), Some(replica)) => {

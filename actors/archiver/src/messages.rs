@@ -7,7 +7,7 @@ use std::{
 
 use quorate_archive::{ArchiveError, BaseName, Setting, Span, Timeline};
 use quorate_protocol::{
-    Class, GroupId, Protocol, WireMessage, kinds,
+    Class, GroupId, WireMessage, kinds,
     log::{Chosen, Index},
 };
 use quorate_rsm::{Archiving, Base, Status as ReplicaStatus};
@@ -95,10 +95,6 @@ impl fmt::Display for Message {
 impl WireMessage for Message {
     fn class(&self) -> Class {
         Class::Request
-    }
-
-    fn protocol(&self) -> Protocol {
-        Protocol::ARCHIVE
     }
 }
 

@@ -2,11 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_kvserver::{Message as ToServer, Served};
-use quorate_protocol::{Core, GroupId, Name, NodeId, Protocol, families::Usage};
+use quorate_kvserver::Message as ToServer;
+use quorate_protocol::{Core, GroupId, Name, NodeId, families::Usage};
 use quorate_runtime::{
-    Actor, Context, Directory, Driver, Effects, Inspection, Mailbox, Sender,
-    internal::{Kind, busy_nodes, ledger},
+    Actor, Context, Directory, Driver, Effects, Inspection, Mailbox, Sender, ledger::Kind,
 };
 use quorate_shardmaster::{Configuration, Message as ToMaster};
 
@@ -33,11 +32,13 @@ impl quorate_runtime::Message for Message {
         "Nodes",
         "Wait",
         "Peer",
+        "Busy",
+        "Families",
     ];
 
     fn kind(&self) -> usize {
         match self {
-            Inbound::Submit { .. } | Inbound::SubmitInStreams { .. } => 0,
+            Inbound::Submit { .. } => 0,
             Inbound::Administer { .. } => 1,
             Inbound::Served(_) => 2,
             Inbound::Notice(_) => 3,
@@ -46,6 +47,8 @@ impl quorate_runtime::Message for Message {
             Inbound::Nodes(..) => 6,
             Inbound::Wait { .. } => 7,
             Inbound::Peer(..) => 8,
+            Inbound::Busy => 9,
+            Inbound::Families(_) => 10,
         }
     }
 }
@@ -53,13 +56,6 @@ impl quorate_runtime::Message for Message {
 impl quorate_runtime::WireMessage for Message {
     fn class(&self) -> quorate_runtime::Class {
         quorate_runtime::Class::Answer
-    }
-
-    fn protocol(&self) -> Protocol {
-        match self {
-            Inbound::Served(served) => served.protocol(),
-            _ => Protocol::OLDEST,
-        }
     }
 }
 
@@ -145,17 +141,17 @@ impl Clerk {
         Clerk {
             driver: Driver::new(ClerkCore::new(config, ctx.name().node, contacts, client_ids)),
             servers,
-            excused: (busy_nodes(ctx.node()).excused, ctx.uptime()),
+            excused: (ctx.node().busy_nodes().excused, ctx.uptime()),
         }
     }
 
     /// Tells the core what other actors have found.
     fn update(&mut self, ctx: &Context<Self>) {
-        self.driver.core_mut().await_readers(ledger(ctx.node()).is_spent(Kind::Replies));
-        let (total, now) = (busy_nodes(ctx.node()).excused, ctx.uptime());
+        self.driver.core_mut().await_readers(ctx.node().ledger().is_spent(Kind::Replies));
+        let (total, now) = (ctx.node().busy_nodes().excused, ctx.uptime());
         let (known, since) = std::mem::replace(&mut self.excused, (total, now));
         if total > known {
-            let was_busy = |node| busy_nodes(ctx.node()).was_busy(node, since);
+            let was_busy = |node| ctx.node().busy_nodes().was_busy(node, since);
             self.driver.core_mut().excuse(total - known, now, was_busy);
         }
     }
@@ -195,13 +191,11 @@ impl Actor for Clerk {
     }
 
     fn receive(&mut self, from: Name, message: Message, ctx: &mut Context<Self>) {
-        // A message without answers says that its node is busy. Older clerks ignore it.
-        if matches!(&message, Inbound::Served(Served { client_id: 0, answers }) if answers.is_empty())
-        {
-            busy_nodes(ctx.node()).note(from.node.machine(), ctx.uptime());
+        if let Inbound::Busy = message {
+            ctx.node().busy_nodes().note(from.node.machine(), ctx.uptime());
         }
         // The archive needs a moment that has all acknowledged writes, and nothing of a flush.
-        if let (Inbound::SubmitInStreams { ops, .. }, node) = (&message, ctx.node())
+        if let (Inbound::Submit { ops, .. }, node) = (&message, ctx.node())
             && node.hybrid_clock().latest_ms() > 0
             && ops
                 .iter()

@@ -3,10 +3,7 @@
 //! Redis may also run a pipeline without another client's command in between, so programs expect it. A bundle of
 //! several groups takes a few rounds, where its operations would take one round for each change of group.
 
-use quorate_kvserver::{
-    Op, RedisCall, Reply,
-    internal::{are_divisible, may_have_long_reply, runs_in_parts},
-};
+use quorate_kvserver::{Op, RedisCall, Reply, are_divisible, may_have_long_reply, runs_in_parts};
 
 use crate::{
     limits::{BUNDLE_BYTES_MAX, BUNDLE_KEYS_MAX},
@@ -30,8 +27,10 @@ fn may_unblock(call: &RedisCall) -> bool {
 /// The commands of a bundle, or those that an operation would add to one.
 pub(crate) fn commands(op: &Op) -> &[Op] {
     match op {
-        Op::Atomic { conditions, ops } if conditions.is_empty() && !ops.is_empty() => {
-            op.bundled().unwrap_or(ops)
+        Op::Atomic { conditions, ops } | Op::Bundle { conditions, ops }
+            if conditions.is_empty() && !ops.is_empty() =>
+        {
+            ops
         }
         op => std::slice::from_ref(op),
     }
@@ -128,7 +127,7 @@ impl<U: Clone + PartialEq> Bundle<U> {
     pub(crate) fn pack(
         submissions: impl ExactSizeIterator<Item = Submission<U>>,
     ) -> (Self, Submission<U>) {
-        let mut all = Vec::with_capacity(submissions.len() + 1);
+        let mut all = Vec::with_capacity(submissions.len());
         let add = |Submission { op, header }| match op {
             Op::Atomic { ops, .. } => {
                 let member = Member::Transaction(ops.len());

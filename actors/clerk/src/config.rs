@@ -24,13 +24,7 @@ pub struct Config {
 #[non_exhaustive]
 pub struct MemoryBudget(pub(crate) u64);
 
-impl MemoryBudget {
-    /// Converts `transit`, and never calls the closure.
-    #[deprecated(note = "servers count their replies, so nothing is reserved: use `from`")]
-    pub fn new(transit: Transit, _reserve: impl Fn(u64) -> bool + Send + Sync + 'static) -> Self {
-        transit.into()
-    }
-}
+impl MemoryBudget {}
 
 impl From<Transit> for MemoryBudget {
     fn from(transit: Transit) -> Self {

@@ -2,13 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_kvserver::{Op, Reply, Served};
+use quorate_kvserver::{Op, Served};
 use quorate_protocol::{
     Core, GroupId, Name, Never, NodeId, Out,
     families::{Families, Usage},
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::Outcome as Answer;
 use quorate_shardmaster::{Command, Configuration, Notice};
 
 pub use crate::session::{AnswerContext, Attempts, Decision, Session, serial_of};
@@ -16,7 +15,7 @@ use crate::{
     calls::Calls,
     config::{Config, MemoryBudget},
     masters::Masters,
-    messages::{Inbound, MAY_BUNDLE, Outbound, Outcome, Refusal, Stream},
+    messages::{Inbound, Order, Outbound, Outcome, Refusal},
     operations::{Operations, too_long},
     routes::Routes,
     streams::{Conditions, Streams},
@@ -141,7 +140,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         self.operations.await_readers(awaits_readers);
     }
 
-    fn sample(&mut self, ops: &[(u64, Stream, Op)], now: Duration) {
+    fn sample(&mut self, ops: &[(u64, Order, Op)], now: Duration) {
         if let Some(sampler) = &mut self.sampler {
             sampler.on_time(now, !self.routes.is_unsharded());
             sampler.note(ops);
@@ -158,13 +157,13 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     fn on_submit(
         &mut self,
-        ops: impl IntoIterator<Item = (u64, Stream, Op)>,
+        ops: impl IntoIterator<Item = (u64, Order, Op)>,
         user: U,
         out: &mut Out<Self>,
     ) {
         self.routes.expire_hints(out.now);
         let mut refusals = vec![];
-        for (token, stream, op) in ops {
+        for (token, Order { stream, may_bundle }, op) in ops {
             if let Some(refusal) = self.refusal(&op) {
                 refusals.push((token, Outcome::Refused(refusal)));
                 continue;
@@ -173,10 +172,10 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                 refusals.push((token, Outcome::Done(error)));
                 continue;
             }
-            let may_bundle = stream & MAY_BUNDLE != 0 && self.config.sessions;
+            let may_bundle = may_bundle && self.config.sessions;
             let stream = match is_planted(Bug::ShardsOvertakeEachOther) {
                 true => UNORDERED,
-                false => stream & !MAY_BUNDLE,
+                false => stream,
             };
             let (user, since) = (user.clone(), out.now);
             let header = Header {
@@ -218,9 +217,9 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         };
         self.routes.expire_hints(out.now);
         while self.streams.has_changed() {
-            let (routes, may_span) = (&self.routes, self.operations.may_span());
+            let routes = &self.routes;
             let is_sequencing = self.operations.is_sequencing();
-            let conditions = Conditions { routes, may_span, is_sequencing, now: out.now, limit };
+            let conditions = Conditions { routes, is_sequencing, now: out.now, limit };
             for submission in self.streams.start(&conditions, &mut out.sends) {
                 match self.is_full() {
                     true => self.refuse(submission, Refusal::Busy, out),
@@ -273,7 +272,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     fn on_wait(&mut self, token: u64, op: Op, user: U, out: &mut Out<Self>) {
         if self.is_stopped || !op.is_read() || is_planted(Bug::WaitIsAnOperation) {
-            return self.on_submit([(token, UNORDERED, op)], user, out);
+            return self.on_submit([(token, Order::NONE, op)], user, out);
         }
         self.routes.expire_hints(out.now);
         self.waits.add(token, op, user, &self.routes, out.now);
@@ -295,9 +294,6 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     }
 
     fn on_served(&mut self, served: Served, out: &mut Out<Self>) {
-        if let [(_, Answer::Done(Reply::Holdings(holdings)))] = &served.answers[..] {
-            return self.on_families(&holdings.extras.families.families, out.now);
-        }
         let (routes, sends) = (&mut self.routes, &mut out.sends);
         if served.client_id == self.operations.client_id() {
             let next = self.operations.on_answers(served.answers, routes, out.now);
@@ -450,12 +446,10 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
 
     fn on_message(&mut self, _: Name, message: Inbound<U, A>, out: &mut Out<Self>) {
         match message {
-            Inbound::Submit { ops, reply } => self.on_submit(
-                ops.into_iter().map(|(token, op)| (token, UNORDERED, op)),
-                reply,
-                out,
-            ),
-            Inbound::SubmitInStreams { ops, reply } => {
+            // The actor has noted it.
+            Inbound::Busy => {}
+            Inbound::Families(families) => self.on_families(&families, out.now),
+            Inbound::Submit { ops, reply } => {
                 self.sample(&ops, out.now);
                 self.on_submit(ops, reply, out)
             }
@@ -524,7 +518,3 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
         );
     }
 }
-
-/// The former name of [`AnswerContext`].
-#[deprecated(note = "use `AnswerContext`")]
-pub type Circumstances<'a> = AnswerContext<'a>;

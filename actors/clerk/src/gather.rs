@@ -1,21 +1,13 @@
 //! Scatter and gather: splits a command into one part per shard, and merges the parts' outcomes.
 //!
-//! Each part is atomic, but the whole command is not. Reads of all keys run this way. So do
-//! commands like MSET until all groups can lend keys, and changes to users, functions and settings
-//! until all groups have feature level 5.
+//! Each part is atomic, but the whole command is not. Commands on the keys of some hash slots run this way.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use quorate_kvserver::{ANSWER_BYTES_MAX, HashSlot, Op, RedisCall, Reply, Value};
+use quorate_kvserver::{ANSWER_BYTES_MAX, Op, RedisCall, Reply, Value};
 use quorate_shardmaster::ShardId;
 
 use crate::messages::{Outcome, Refusal};
-
-/// The part of an operation for one shard, with the positions of its keys in the whole.
-pub(crate) struct Part {
-    pub(crate) op: Op,
-    places: Vec<usize>,
-}
 
 /// Whether an operation can be executed in parts: it treats each key separately.
 pub(crate) fn is_divisible(op: &Op) -> bool {
@@ -24,23 +16,22 @@ pub(crate) fn is_divisible(op: &Op) -> bool {
     })
 }
 
-/// Splits a divisible operation into one part for each shard that it touches.
-pub(crate) fn parts(op: &Op, shards: u16) -> Vec<Part> {
+/// Splits an operation on hash slots into one part for each shard that it touches.
+pub(crate) fn parts(op: &Op, shards: u16) -> Vec<Op> {
     match op {
         // The parts can share an id, since each shard has its own sessions.
         Op::Once { client_id, serial, op } => {
             let once = |op| Op::Once { client_id: *client_id, serial: *serial, op: Box::new(op) };
             let parts = parts(op, shards).into_iter();
-            parts.map(|part| Part { op: once(part.op), ..part }).collect()
+            parts.map(once).collect()
         }
-        Op::Redis(call) if !call.slots.is_empty() => by_slots(call, shards),
-        Op::Redis(call) => by_keys(call, shards),
-        Op::Atomic { .. } | Op::Fetch { .. } => vec![],
+        Op::Redis(call) => by_slots(call, shards),
+        _ => vec![],
     }
 }
 
 /// Splits a command on all keys of some hash slots.
-fn by_slots(call: &RedisCall, shards: u16) -> Vec<Part> {
+fn by_slots(call: &RedisCall, shards: u16) -> Vec<Op> {
     // A cluster client sends its change to every leader, so each leader covers only its own slots.
     let is_broadcast = call.slots.len() > 1 && call.changes_shared_state();
     let in_slots =
@@ -49,26 +40,10 @@ fn by_slots(call: &RedisCall, shards: u16) -> Vec<Part> {
             (from.0..=to.0).map(ShardId).map(move |shard| {
                 let slots = shard.slots(shards);
                 let slots = vec![(first.max(*slots.start()), last.min(*slots.end()))];
-                Part { op: Op::Redis(RedisCall { slots, ..call.clone() }), places: vec![] }
+                Op::Redis(RedisCall { slots, ..call.clone() })
             })
         });
     in_slots.collect()
-}
-
-/// Splits a command that treats each key separately.
-fn by_keys(call: &RedisCall, shards: u16) -> Vec<Part> {
-    let step = call.command().map_or(1, |command| command.keys.step);
-    let mut places: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
-    for (place, key) in call.keys().enumerate() {
-        let shard = ShardId::of_slot(HashSlot::of(key).number(), shards);
-        places.entry(shard).or_default().push(place);
-    }
-    let part = |places: Vec<usize>| {
-        let args = places.iter().flat_map(|at| &call.args[1 + at * step..1 + (at + 1) * step]);
-        let args = call.args[..1].iter().chain(args).cloned().collect();
-        Part { op: Op::Redis(RedisCall { args, ..call.clone() }), places }
-    };
-    places.into_values().map(part).collect()
 }
 
 fn too_many(what: &str, hint: &str) -> Outcome {
@@ -93,9 +68,9 @@ struct Aggregate {
 }
 
 impl Aggregate {
-    fn new(parts: &[Part]) -> Aggregate {
+    fn new(parts: &[Op]) -> Aggregate {
         let chance = match parts {
-            [Part { op: Op::Redis(call), .. }, ..] => call.unix_us as usize,
+            [Op::Redis(call), ..] => call.unix_us as usize,
             _ => 0,
         };
         let first = chance % parts.len().max(1);
@@ -125,12 +100,9 @@ impl Aggregate {
 
 /// An operation whose parts are under way.
 pub(crate) struct Gather {
-    /// Which of the operation's keys each part has.
-    places: Vec<Vec<usize>>,
+    parts: usize,
     open: usize,
     is_read: bool,
-    /// The requested values, in the order of their keys.
-    values: Vec<Value>,
     aggregate: Aggregate,
     error: Option<Reply>,
     /// Whether a part may have taken effect.
@@ -143,13 +115,11 @@ pub(crate) struct Gather {
 
 impl Gather {
     /// Waits for the outcomes of these parts.
-    pub(crate) fn new(parts: &[Part]) -> Self {
-        let places: Vec<Vec<usize>> = parts.iter().map(|part| part.places.clone()).collect();
+    pub(crate) fn new(parts: &[Op]) -> Self {
         Gather {
-            places,
+            parts: parts.len(),
             open: parts.len(),
-            is_read: parts.first().is_some_and(|part| part.op.is_read()),
-            values: vec![],
+            is_read: parts.first().is_some_and(Op::is_read),
             aggregate: Aggregate::new(parts),
             error: None,
             touched: false,
@@ -172,7 +142,7 @@ impl Gather {
             }
             Outcome::Done(Reply::Redis(value)) => {
                 self.touched = true;
-                self.on_answer(part, value);
+                self.aggregate.add(part, self.parts, value);
             }
             Outcome::Done(other) => self.error = Some(other),
             Outcome::Refused(refusal) => self.refused = Some(refusal),
@@ -180,22 +150,6 @@ impl Gather {
         }
         self.open = self.open.saturating_sub(1);
         (self.open == 0).then(|| self.outcome())
-    }
-
-    fn on_answer(&mut self, part: usize, value: Value) {
-        match (value, self.places.get(part)) {
-            (Value::Array(values), Some(places)) if !places.is_empty() => {
-                self.aggregate.bytes += values.iter().map(Value::weight).sum::<usize>();
-                let keys = self.places.iter().map(Vec::len).sum();
-                self.values.resize(keys, Value::Null);
-                for (place, value) in places.iter().zip(values) {
-                    if let Some(at) = self.values.get_mut(*place) {
-                        *at = value;
-                    }
-                }
-            }
-            (value, _) => self.aggregate.add(part, self.places.len(), value),
-        }
     }
 
     fn outcome(&mut self) -> Outcome {
@@ -209,15 +163,8 @@ impl Gather {
             (None, None) => {}
         }
         if self.aggregate.bytes > ANSWER_BYTES_MAX {
-            return if self.values.is_empty() {
-                too_many("keys", "use SCAN")
-            } else {
-                too_many_values()
-            };
+            return too_many("keys", "use SCAN");
         }
-        Outcome::Done(Reply::Redis(match self.values.is_empty() {
-            true => std::mem::replace(&mut self.aggregate.value, Value::Null),
-            false => Value::Array(std::mem::take(&mut self.values)),
-        }))
+        Outcome::Done(Reply::Redis(std::mem::replace(&mut self.aggregate.value, Value::Null)))
     }
 }

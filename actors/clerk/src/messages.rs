@@ -1,33 +1,20 @@
 //! The messages that a clerk receives and sends. Plain data.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use derive_more::{Display, From};
-use quorate_kvserver::{Holdings, Message as ToServer, Op, Reply, Served};
-use quorate_protocol::internal::{abridged, spaced};
-use quorate_protocol::{
-    GroupId, NodeId,
-    families::{Families, FamilyReport},
-};
+use quorate_kvserver::{Message as ToServer, Op, Reply, Served};
+use quorate_protocol::{GroupId, NodeId, families::Families};
+use quorate_protocol::{abridged, spaced};
 
 use quorate_shardmaster::{Command, Configuration, Message as ToMaster, Notice};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 /// A message to a clerk. `U` is the address of a user, and `A` that of an administrator. The core
 /// only stores and compares addresses.
-#[derive(Clone, Debug, Serialize, Deserialize, From, Display)]
+#[derive(Clone, Debug, From, Display)]
 pub enum Inbound<U, A> {
-    /// From a user: execute these operations.
-    #[serde(skip)]
-    #[display("Submit{}", abridged(ops.iter().map(|(_, op)| op.kind())))]
-    Submit {
-        /// Each with a token that comes back with its outcome.
-        ops: Vec<(u64, Op)>,
-        /// Where the outcomes go.
-        reply: U,
-    },
     /// From a user: execute each of these shardmaster commands once.
-    #[serde(skip)]
     #[display("Administer {}", calls.len())]
     Administer {
         /// Each with a token that comes back with its outcome.
@@ -43,18 +30,14 @@ pub enum Inbound<U, A> {
     #[from]
     Notice(Notice),
     /// From the node: its shardmaster has restarted and lost its waiters.
-    #[serde(skip)]
     MasterStarted,
     /// From the node: it is stopping, so answer all waiters.
-    #[serde(skip)]
     Stop,
     /// From the node: the nodes of an unsharded store's group, of a group that has left, or of the
     /// shardmaster as group 0.
-    #[serde(skip)]
     #[display("Nodes {_0}{}", spaced(_1))]
     Nodes(GroupId, Vec<NodeId>),
     /// From a user: a long-polling read. A replica holds it for a while, until it finds data.
-    #[serde(skip)]
     #[display("Wait {}", op.kind())]
     Wait {
         /// The token that is returned with the outcome.
@@ -65,16 +48,19 @@ pub enum Inbound<U, A> {
         reply: U,
     },
     /// From the node: whether another node can be reached.
-    #[serde(skip)]
     #[display("Peer {_0} up={_1}")]
     Peer(NodeId, bool),
+    /// From a node: it is busy, so its answers may be late.
+    Busy,
+    /// From the node: the store's families.
+    #[display("Families {}", _0.epoch())]
+    Families(Arc<Families>),
     /// From a user that serves many clients: execute these operations. Order is kept only within a
     /// stream, so an operation that waits for its key does not delay other streams.
-    #[serde(skip)]
     #[display("Submit{}", abridged(ops.iter().map(|(.., op)| op.kind())))]
-    SubmitInStreams {
+    Submit {
         /// Each with its token and its stream.
-        ops: Vec<(u64, Stream, Op)>,
+        ops: Vec<(u64, Order, Op)>,
         /// Where the outcomes go.
         reply: U,
     },
@@ -84,18 +70,35 @@ pub enum Inbound<U, A> {
 /// [`Inbound::Submit`] uses stream 0, which orders only the writes of each shard.
 pub type Stream = u64;
 
-/// A flag in a [`Stream`], which is no part of its identity. It lets the clerk run the operation in one transaction with
-/// its neighbours. Set it only when all groups have feature level 5.
-pub const MAY_BUNDLE: Stream = 1 << 63;
+/// How an operation is related to the others of its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Order {
+    /// It takes effect after the earlier operations of this stream.
+    pub stream: Stream,
+    /// Whether it may share a transaction or a batch with others.
+    pub may_bundle: bool,
+}
+
+impl Order {
+    /// For an operation that waits for no other.
+    pub const NONE: Order = Order::of(crate::UNORDERED);
+
+    /// For an operation that runs by itself, in its stream.
+    pub const fn of(stream: Stream) -> Order {
+        Order { stream, may_bundle: false }
+    }
+
+    /// For one that may run together with others.
+    pub const fn bundled(stream: Stream) -> Order {
+        Order { stream, may_bundle: true }
+    }
+}
 
 /// Outcomes, each with the token of its operation.
 pub type Outcomes = Vec<(u64, Outcome)>;
 
 /// Outcomes of shardmaster commands, each with the token of its call.
 pub type CallOutcomes = Vec<(u64, Outcome<quorate_shardmaster::Reply>)>;
-
-/// The former name of [`CallOutcomes`].
-pub type Administered = CallOutcomes;
 
 /// A message from a clerk, with its destination.
 #[derive(Debug)]
@@ -160,15 +163,32 @@ pub enum Refusal {
     KeysUnavailable,
 }
 
-impl<U, A> Inbound<U, A> {
-    /// Tells a clerk on the same node the families. They come as a replica's holdings, which no clerk asks for.
-    pub fn families(families: Arc<Families>) -> Self {
-        let (mut report, mut holdings) = (FamilyReport::default(), Holdings::default());
-        report.families = families;
-        holdings.extras.families = report.into();
-        Inbound::Served(Served {
-            client_id: 0,
-            answers: vec![(0, quorate_rsm::Outcome::Done(Reply::Holdings(holdings)))],
+/// What crosses links. [`Inbound::Busy`] has no answers, and the client 0.
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "Inbound")]
+enum Encoded<'a> {
+    Served(Cow<'a, Served>),
+    Notice(Cow<'a, Notice>),
+}
+
+impl<U, A> Serialize for Inbound<U, A> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let encoded = match self {
+            Inbound::Served(served) => Encoded::Served(Cow::Borrowed(served)),
+            Inbound::Busy => Encoded::Served(Cow::Owned(Served { client_id: 0, answers: vec![] })),
+            Inbound::Notice(notice) => Encoded::Notice(Cow::Borrowed(notice)),
+            _ => return Err(ser::Error::custom("this message stays on its node")),
+        };
+        encoded.serialize(serializer)
+    }
+}
+
+impl<'de, U, A> Deserialize<'de> for Inbound<U, A> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(match Encoded::deserialize(deserializer)? {
+            Encoded::Served(it) if it.client_id == 0 && it.answers.is_empty() => Inbound::Busy,
+            Encoded::Served(served) => Inbound::Served(served.into_owned()),
+            Encoded::Notice(notice) => Inbound::Notice(notice.into_owned()),
         })
     }
 }

@@ -10,10 +10,8 @@ mod put_off;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate_kvserver::{
-    HASH_SLOT_COUNT, KEY_BYTES_MAX, KvError, Message as ToServer, Op, Reply, VALUE_BYTES_MAX,
-    Value, Watched,
-    internal::{anchor, has_anchor, is_glance},
-    translated,
+    HASH_SLOT_COUNT, KEY_BYTES_MAX, Message as ToServer, Op, Reply, VALUE_BYTES_MAX, Value,
+    Watched, anchor, has_anchor, is_glance, translated,
 };
 use quorate_protocol::{
     AdaptiveTimeout, GroupId,
@@ -38,7 +36,7 @@ use crate::{
     order::{Order, Predecessor},
     retry_time::RetryTime,
     routes::{Lane, Routes, SEQUENCER_TAG},
-    session::{AnswerContext, Attempts, BEFORE_SPLIT, Decision, FORMATION, Session, serial_of},
+    session::{AnswerContext, Attempts, BEFORE_SPLIT, Decision, Session, serial_of},
     spanning::{self, Next, Spanning},
     submission::{Completion, Header, Server, Submission, UNORDERED},
 };
@@ -216,13 +214,9 @@ impl<U: Clone + PartialEq> Operations<U> {
             let rides = || rides && spanning::may_ride(op, &self.families);
             shard.filter(|_| !rides() && !bundle::needs_batch(op))
         };
-        if only.is_none() || submission.header.may_bundle {
-            spanning::name_commands(&mut submission.op);
-        }
         let stream = submission.header.stream;
         let Header { may_bundle, is_alone, .. } = submission.header;
         if (is_alone || stream == UNORDERED)
-            && (may_bundle || self.may_span())
             && let Some(tag) = spanning::substitute_for(&submission.op, routes, shards)
         {
             let next = spanning::anchored(submission.op, self.new_anchor(tag), shards);
@@ -247,7 +241,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         {
             return self.join_write((Submission { op, header }, (anchor.clone(), spans)), routes);
         }
-        let next = self.spanning.begin((op, header.may_bundle), anchor, (routes, shards));
+        let next = self.spanning.begin(op, anchor, (routes, shards));
         self.follow(next, header, None);
     }
 
@@ -263,11 +257,6 @@ impl<U: Clone + PartialEq> Operations<U> {
         let is_alone = only.is_some() && header.position == 0;
         let commands = op.bundled().map_or(1, <[Op]>::len);
         count(&mut self.load, if is_alone { slot } else { 0 }, commands);
-    }
-
-    /// Whether the groups are known to take operations on several shards as a whole.
-    pub(crate) fn may_span(&self) -> bool {
-        self.spanning.is_supported()
     }
 
     /// See [`Spanning::is_sequencing`].
@@ -457,15 +446,13 @@ impl<U: Clone + PartialEq> Operations<U> {
         for (token, answer) in answers {
             let serial = serial_of(token & !ASKS_SIZE);
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
-            if let (true, Answer::Done(reply)) = (token & ASKS_SIZE != 0, &answer)
-                && let Some(bytes) = reply.noticed_size()
-            {
+            if let Answer::Done(Reply::Size(bytes)) = answer {
                 self.on_size((serial, token), bytes.into(), (routes, now), &mut next);
                 continue;
             }
             let (op, age) = (&pending.op, now - pending.header.since);
             let may_detach = || matches!(op, Op::Redis(_)) && op.is_read();
-            if matches!(&answer, Answer::Done(reply) if *reply == Reply::SCANNING) {
+            if matches!(answer, Answer::Done(Reply::UnderWay)) {
                 if !may_detach() {
                     pending.retry_at = pending.retry_at.max(now + SILENCE_MAX);
                     self.prolong([serial], now + 2 * SILENCE_MAX);
@@ -476,16 +463,8 @@ impl<U: Clone + PartialEq> Operations<U> {
                 continue;
             }
             let has_other_server = pending.server.is_some_and(|(group, _)| routes.nodes(group) > 1);
-            // A new cluster enables cross-group operations after a short delay. A cluster that has
-            // refused them before runs an older version.
-            let is_expected = self.spanning.expects_refusal()
-                && matches!(answer, Answer::Done(Reply::Error(KvError::CrossShard)));
-            let case = AnswerContext {
-                op,
-                age: if is_expected { FORMATION } else { age },
-                has_session: self.config.sessions,
-                has_other_server,
-            };
+            let case =
+                AnswerContext { op, age, has_session: self.config.sessions, has_other_server };
             let mut is_detached = false;
             let answer = match answer {
                 Answer::Done(reply) if op.reads_slots() => {
@@ -636,14 +615,7 @@ pub(crate) fn too_long(op: &Op) -> bool {
     if op.weight() <= KEY_BYTES_MAX {
         return false;
     }
-    let is_long = |op: &Op| match op.call() {
-        Some(call) => call.args.iter().any(|arg| arg.len() > VALUE_BYTES_MAX),
-        None => false,
-    };
-    let has_long = match op {
-        Op::Atomic { ops, .. } => ops.iter().any(is_long),
-        op => is_long(op),
-    };
+    let has_long = op.calls().flat_map(|call| &call.args).any(|arg| arg.len() > VALUE_BYTES_MAX);
     has_long || op.is_too_long() || op.keys().any(|key| key.len() > KEY_BYTES_MAX)
 }
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_kvserver::{HashSlot, internal::gatherer};
+use quorate_kvserver::{HashSlot, gatherer};
 use quorate_protocol::{GroupId, NodeId, families::Families};
 use quorate_shardmaster::{Configuration, ShardId};
 

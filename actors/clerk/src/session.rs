@@ -12,7 +12,7 @@ use quorate_protocol::{
     GroupId,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{IS_CROWDED, Outcome as Answer, Request};
+use quorate_rsm::{Outcome as Answer, Request};
 use quorate_shardmaster::ShardId;
 
 use crate::{
@@ -29,11 +29,11 @@ const DETOUR: Duration = Duration::from_millis(4);
 /// The number of redirections that use the short pause. Together they last about as long as a shard
 /// may be unavailable.
 const QUICK_DETOURS: u32 = 24;
-/// The number of token bits that hold the attempt number and a flag. The others hold the serial and another flag.
+/// The number of token bits that hold the attempt number. The others hold the serial and a flag.
 const ATTEMPT_BITS: u32 = 16;
 /// Attempts from this number on share a token, so an answer cannot prove that a particular one had
 /// no effect.
-const ATTEMPTS_MAX: u64 = IS_CROWDED - 1;
+const ATTEMPTS_MAX: u64 = (1 << 15) - 1;
 
 /// A pseudo-shard for operations that were opened before a split. They may belong to any of the new
 /// shards.
@@ -310,16 +310,12 @@ impl Attempts {
             Reply::Error(KvError::FeatureLevel { .. }) if self.is_earlier_in_doubt => {
                 Decision::Wait
             }
-            // An earlier attempt may still succeed, if it arrives after the groups reach the
-            // feature level.
-            Reply::Error(KvError::CrossShard) if self.is_earlier_in_doubt && !case.op.is_read() => {
-                Decision::Wait
-            }
-            Reply::Error(KvError::FeatureLevel { .. } | KvError::CrossShard)
-                if is_last && case.age < FORMATION =>
-            {
+            Reply::Error(KvError::FeatureLevel { .. }) if is_last && case.age < FORMATION => {
                 self.on_refusal(PAUSE)
             }
+            // It waits until all groups have the level, or until its deadline.
+            Reply::Error(KvError::CrossShard) if is_last => self.on_refusal(PAUSE),
+            Reply::Error(KvError::CrossShard) => Decision::Wait,
             // An earlier attempt may have succeeded, or still may.
             Reply::Error(KvError::OutOfMemory | KvError::Unavailable) if may_repeat => {
                 Decision::Retry(PAUSE)

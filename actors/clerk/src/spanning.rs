@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_kvserver::{
-    Form, HASH_SLOT_COUNT, HashSlot, KvError, Op, RedisCall, Reply, Store, Value, Watched,
-    internal::{Division, JoinError, Probing, Progress, are_divisible, divide},
+    Division, HASH_SLOT_COUNT, HashSlot, JoinError, Op, Probing, Progress, RedisCall, Reply, Store,
+    Watched, are_divisible, divide,
 };
 use quorate_protocol::families::Families;
 use quorate_shardmaster::ShardId;
@@ -17,21 +17,11 @@ use crate::{
     routes::Routes,
 };
 
-/// How long a clerk does without the sequencer, once a group has lacked its feature level.
+/// How long a clerk does without the sequencer, once a group has yet to hear that all have one.
 const SEQUENCER_PAUSE: Duration = Duration::from_secs(1);
 
 /// This many writes on one group go to the sequencer after the batches have ended.
 const RIDERS_MAX: usize = 16;
-
-/// Whether the groups lend keys to each other, judging by their last answer to a multi-shard
-/// operation.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Support {
-    #[default]
-    Unknown,
-    Lacking,
-    Present,
-}
 
 /// How the outcomes of an operation's parts are combined.
 enum Method {
@@ -71,7 +61,6 @@ pub(crate) enum Next {
 pub(crate) struct Spanning {
     /// The rounds in progress, by the serial of their first part.
     rounds: BTreeMap<u64, Box<Round>>,
-    support: Support,
     /// How many of them are at a sequencer, and have keys in several groups.
     sequenced: usize,
     /// How many further writes on one group join the batches. Those of a batch end together, so `sequenced` is often 0.
@@ -117,21 +106,6 @@ pub(crate) fn spans_groups(op: &Op, routes: &Routes, shards: u16) -> bool {
 /// The shard whose group executes an operation.
 pub(crate) fn first_shard(op: &Op, families: &Families, shards: u16) -> ShardId {
     shards_of(op, families, shards).next().unwrap_or_default()
-}
-
-/// Has a transaction's commands encoded by name. In the oldest encoding, they cannot run at a large key, which would be copied.
-pub(crate) fn name_commands(op: &mut Op) {
-    match op {
-        Op::Once { op, .. } => name_commands(op),
-        Op::Atomic { ops, .. } => {
-            for op in ops {
-                if let Op::Redis(call @ RedisCall { form: Form::Readable, .. }) = op {
-                    call.form = Form::Named;
-                }
-            }
-        }
-        Op::Redis(_) | Op::Fetch { .. } => {}
-    }
 }
 
 /// Sends an operation to the sequencer if it can, or else to the group of its first key. Sessions reach a batch only in a
@@ -198,7 +172,6 @@ fn joined(op: &Op, division: &Division, outcome: Outcome) -> Option<Outcome> {
 fn in_parts(op: Op, shards: u16) -> Next {
     let parts = gather::parts(&op, shards);
     let method = Method::Gather(Box::new(Gather::new(&parts)));
-    let parts = parts.into_iter().map(|part| part.op).collect();
     Next::Send(Round { op, shards, method, anchor: None }.into(), parts)
 }
 
@@ -227,7 +200,6 @@ fn search_on(
     for outcome in outcomes.into_iter().flatten() {
         match outcome {
             Outcome::Done(Reply::Redis(answer)) => answers.push(answer),
-            Outcome::Done(Reply::Error(KvError::CrossShard)) => answers.push(Value::Null),
             failure => return Next::Finish(op, failure),
         }
     }
@@ -249,10 +221,10 @@ pub(crate) fn fetch(
 }
 
 impl Spanning {
-    /// Chooses how an operation on several shards begins. `is_one_store` says that all groups have feature level 5.
+    /// Chooses how an operation on several shards begins.
     pub(crate) fn begin(
         &self,
-        (op, is_one_store): (Op, bool),
+        op: Op,
         anchor: Option<Watched>,
         (routes, shards): (&Routes, u16),
     ) -> Next {
@@ -271,8 +243,7 @@ impl Spanning {
         let spans = spans_groups(&op, routes, shards);
         let anchor = anchor.filter(|_| spans || self.is_sequencing() && !op.is_read());
         let anchor = anchor.map(|anchor| (anchor, spans));
-        if bundle::only_reads(&op) || op.is_read() && spans && (is_one_store || self.is_supported())
-        {
+        if bundle::only_reads(&op) || op.is_read() && spans {
             let comparison = Comparison::new(&op, routes, shards);
             return fetch(op, shards, comparison, anchor);
         }
@@ -304,18 +275,8 @@ impl Spanning {
         self.riders > 0
     }
 
-    /// Whether the groups are expected to refuse multi-shard operations, so that a retry is
-    /// useless.
-    pub(crate) fn expects_refusal(&self) -> bool {
-        self.support == Support::Lacking
-    }
-
     pub(crate) fn len(&self) -> usize {
         self.rounds.len()
-    }
-
-    pub(crate) fn is_supported(&self) -> bool {
-        self.support == Support::Present
     }
 
     /// Whether the only part of a round is the whole operation.
@@ -373,15 +334,6 @@ impl Spanning {
         let Round { op, shards, method, anchor } = *self.rounds.remove(&first)?;
         self.sequenced -= usize::from(matches!(method, Method::Sequenced(true, _)));
         Some(match (step, method) {
-            (Step::Finish(Outcome::Done(Reply::Error(KvError::CrossShard))), Method::Whole)
-                if gather::is_divisible(&op) && op.call().is_none_or(|call| !call.is_search()) =>
-            {
-                // Changing the shared state needs a higher feature level than loans do.
-                if !op.changes_shared_state() {
-                    self.support = Support::Lacking;
-                }
-                in_parts(op, shards)
-            }
             // A lock on all keys has little patience, since others queue behind it. The search has the rest of its deadline.
             (Step::Finish(Outcome::Refused(Refusal::KeysUnavailable)), Method::Whole)
                 if let Some(call) = op.call().filter(|call| call.is_search()) =>
@@ -389,18 +341,7 @@ impl Spanning {
                 let (probing, probes) = first_probes(call, (routes, shards));
                 probe(op, shards, probing, probes)
             }
-            (Step::Finish(outcome), method) => {
-                if matches!(
-                    (&outcome, method),
-                    (
-                        Outcome::Done(Reply::Redis(_) | Reply::Each(_)),
-                        Method::Whole | Method::Sequenced(..)
-                    )
-                ) {
-                    self.support = Support::Present;
-                }
-                Next::Finish(op, outcome)
-            }
+            (Step::Finish(outcome), _) => Next::Finish(op, outcome),
             (Step::Check, Method::Compare(comparison)) => fetch(op, shards, comparison, anchor),
             (Step::Check, Method::Search(probing, outcomes)) => {
                 search_on(op, (routes, shards), probing, outcomes)

@@ -31,8 +31,6 @@ const BULK_MIN: usize = 256;
 /// What decides whether and how an operation starts.
 pub(crate) struct Conditions<'a> {
     pub(crate) routes: &'a Routes,
-    /// Whether the groups are known to take operations on several shards as a whole.
-    pub(crate) may_span: bool,
     /// Whether all writes on several shards go to the sequencer.
     pub(crate) is_sequencing: bool,
     pub(crate) now: Duration,

@@ -9,7 +9,7 @@ use quorate_kvserver::{HashSlot, Op};
 use quorate_protocol::families::{PATTERN_BYTES_MAX, Usage};
 
 use self::pairs::{Joint, Kind};
-use crate::{gather, messages::Stream};
+use crate::{Order, gather};
 
 /// How long samples are collected, and how often they are evaluated meanwhile.
 const WINDOW: Duration = Duration::from_secs(20);
@@ -95,7 +95,7 @@ fn joint<'a>(ops: impl Iterator<Item = &'a Op>, mut kind: Kind) -> Option<Joint>
 
 impl Sampler {
     /// Samples the operations that have arrived together.
-    pub(crate) fn note(&mut self, ops: &[(u64, Stream, Op)]) {
+    pub(crate) fn note(&mut self, ops: &[(u64, Order, Op)]) {
         for pipeline in ops.chunk_by(|one, next| one.1 == next.1) {
             let ops = pipeline.iter().map(|(.., op)| op);
             for op in ops.clone() {
@@ -163,7 +163,9 @@ mod tests {
                 chance = chance * 48_271 % 0x7fff_ffff;
                 line = line.replacen('?', &(chance % 40).to_string(), 1);
             }
-            sampler.note(&Vec::from_iter(line.split(';').map(|text| (0, 1, op(text)))));
+            sampler.note(&Vec::from_iter(
+                line.split(';').map(|text| (0, crate::Order::of(1), op(text))),
+            ));
         }
         sampler.on_time(Duration::from_secs(3), true);
         sampler.usage

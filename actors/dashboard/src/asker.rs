@@ -7,7 +7,7 @@ use std::{
 
 use derive_more::Display;
 use quorate_protocol::Name;
-use quorate_runtime::{Sender, internal::lock};
+use quorate_runtime::{Sender, lock};
 use tokio::{sync::oneshot, time::timeout};
 
 /// Why a query failed.

@@ -23,7 +23,7 @@ use actix_web::http::StatusCode;
 use bytes::Bytes;
 use quorate_kvserver::backup::{Capture, Heading, Stream};
 use quorate_protocol::Name;
-use quorate_runtime::{Sender, internal::lock};
+use quorate_runtime::{Sender, lock};
 use tokio::{sync::oneshot, time::timeout};
 
 use crate::answer::{Refusal, unavailable};
@@ -219,7 +219,7 @@ pub(crate) struct StallError;
 mod tests {
     use quorate_kvserver::{Machine, Op};
     use quorate_protocol::log::Index;
-    use quorate_rsm::{At, StateMachine};
+    use quorate_rsm::At;
 
     use super::*;
 
@@ -227,7 +227,7 @@ mod tests {
         let mut machine = Machine::whole();
         for key in 0..100 {
             let op = Op::command([b"set".to_vec(), format!("k{key}").into(), vec![b'v'; 10_000]]);
-            machine.apply(At { index: Index(1), time_ms: 0 }, op.into());
+            machine.execute_alone(At { index: Index(1), time_ms: 0 }, op.into());
         }
         let stream = Arc::new(machine.capture(Index(1))).stream(1, Heading::default());
         Arc::new(Shared { stream: Mutex::new(Some(stream)), steps: AtomicU64::new(0) })

@@ -89,7 +89,7 @@ pub struct Report {
     pub replicas: Vec<GroupStatus>,
     /// The nodes to which it has no link.
     pub unlinked: BTreeSet<NodeId>,
-    /// Whether it has too little space even for its journals. Older versions tell no more than that.
+    /// Whether it has too little space even for its journals.
     pub lacks_reserve: bool,
 }
 

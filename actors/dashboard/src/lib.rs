@@ -59,10 +59,10 @@
 //!     serving. A request that shows the marks of a proxy counts as remote. Held by
 //!     `remote_clients_without_the_token_reach_only_health_checks` and
 //!     `a_request_through_a_local_proxy_needs_the_token`.
-//! DASHBOARD-8. Monitors contact each other only to answer a query, and do not keep asking an unresponsive node. They
-//!     never contact an older version that has no monitor. The same holds for the queries of `/debug/v1`. Held by
+//! DASHBOARD-8. Monitors contact each other only to answer a query, and do not keep asking an unresponsive node. The
+//!     same holds for the queries of `/debug/v1`. Held by
 //!     `monitor_polls_peers_only_on_request`, `unresponsive_peer_delays_no_reply_and_is_polled_less_often` and
-//!     `monitor_lists_older_and_unreachable_peers_without_polling_them`.
+//!     `monitor_lists_unreachable_peers_without_polling_them`.
 //! DASHBOARD-9. No actor waits for a reader of the trace. A stream has a bounded rate, and tells its reader how many
 //!     events it has left out. Nothing is recorded while nobody reads. Held by
 //!     `slow_trace_reader_gets_a_count_of_dropped_events`.
@@ -104,6 +104,10 @@ mod sources;
 mod state;
 mod status;
 
+pub use crate::{
+    authority::{AuthorityChange, AuthorityFiles, ChangeAuthority},
+    health::{Report, Reports},
+};
 pub use backup::{AskCapture, BACKUP_STALL, BACKUPS_MAX, BackupOf, Captured};
 pub use client_port::{ClientPort, LatestUsers};
 pub use debug_port::LocalToken;
@@ -117,20 +121,9 @@ pub use messages::{Figures, GroupFigures, History, Message, NodeView};
 pub use metrics::{Host, Measured};
 pub use monitor::{Late, Monitor, MonitorConfig, NodeLink};
 pub use replay::serve_replay;
-pub use server::{
-    CONNECTIONS_MAX, Handle, KEEP_ALIVE, REQUEST_TIMEOUT, serve, spawn_thread, spawn_thread_with,
-};
+pub use server::{CONNECTIONS_MAX, Handle, KEEP_ALIVE, REQUEST_TIMEOUT, spawn_thread};
 pub use sources::{
-    BODY_BYTES_MAX, BODY_TIMEOUT, Extras, HEADERS_BYTES_MAX, Kill, LOOK_TIMEOUT, ReadLogs,
-    STATUS_TIMEOUT, Sources, TARGET_BYTES_MAX,
+    BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, Kill, LOOK_TIMEOUT, ReadLogs, STATUS_TIMEOUT,
+    Sources, TARGET_BYTES_MAX,
 };
 pub use status::{GroupStatus, Members, MovingShard, NodeStatus, Shards};
-
-/// For this project's own crates. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        authority::{AuthorityChange, AuthorityFiles, ChangeAuthority},
-        health::{Report, Reports},
-    };
-}

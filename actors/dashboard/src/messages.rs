@@ -1,12 +1,9 @@
 //! Messages between monitors, and the node reports that they carry. Plain data.
 
 use derive_more::{Display, From};
-use quorate_protocol::{NodeId, Protocol};
+use quorate_protocol::NodeId;
 use quorate_runtime::{Class, Sender, WireMessage};
 use serde::{Deserialize, Serialize};
-
-/// The oldest protocol version that has monitor messages.
-pub(crate) const MONITORS: Protocol = Protocol(8);
 
 /// A message to the monitor of a node.
 #[derive(Clone, Debug, Serialize, Deserialize, Display, From)]
@@ -36,10 +33,6 @@ impl WireMessage for Message {
             Message::Told(_) => Class::Answer,
             _ => Class::Request,
         }
-    }
-
-    fn protocol(&self) -> Protocol {
-        MONITORS
     }
 }
 
@@ -111,7 +104,7 @@ pub struct NodeView {
     pub node: NodeId,
     /// Whether the node answers.
     pub reachable: bool,
-    /// Whether the node runs an older version that cannot report its state.
+    /// Always false. The manual shows this field of `/debug/cluster`.
     pub older: bool,
     /// How many applied log entries it lags behind the leader, in the group with the largest lag.
     pub behind: Option<u64>,

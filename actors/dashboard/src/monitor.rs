@@ -18,7 +18,7 @@ use quorate_protocol::{Name, NodeId, Protocol};
 use quorate_runtime::{Actor, Context, Peers, Sender};
 use tokio::time::Instant;
 
-use crate::messages::{Figures, GroupFigures, MONITORS, Message, NodeView};
+use crate::messages::{Figures, GroupFigures, Message, NodeView};
 
 /// A query is answered after this time, even if some nodes have not reported.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(800);
@@ -90,11 +90,10 @@ impl Monitor {
         self.answer_if_complete(ctx);
     }
 
-    /// The nodes to query: this one, and connected nodes whose version has a monitor.
+    /// The nodes to query: this one, and the connected ones.
     fn linked(&self, me: NodeId) -> Vec<NodeId> {
         let others = (self.config.others)().into_iter();
-        let others =
-            others.filter(|(_, protocol)| protocol.is_some_and(|spoken| spoken >= MONITORS));
+        let others = others.filter(|(_, protocol)| protocol.is_some());
         std::iter::once(me).chain(others.map(|(node, _)| node)).collect()
     }
 
@@ -136,14 +135,13 @@ impl Monitor {
 
     fn views(&self, me: NodeId, now: Instant) -> Vec<NodeView> {
         let mut nodes = (self.config.others)();
-        nodes.push((me, Some(MONITORS)));
+        nodes.push((me, Some(Protocol::NEWEST)));
         nodes.sort();
         let view = |(node, protocol): NodeLink| {
-            let older = protocol.is_some_and(|spoken| spoken < MONITORS);
             let report =
                 self.reports.get(&node).filter(|(at, _)| protocol.is_some() && now - *at < FRESH);
-            let figures = report.filter(|_| !older).map(|(_, figures)| figures.clone());
-            NodeView { node, reachable: older || figures.is_some(), older, behind: None, figures }
+            let figures = report.map(|(_, figures)| figures.clone());
+            NodeView { node, reachable: figures.is_some(), older: false, behind: None, figures }
         };
         let mut views: Vec<NodeView> = nodes.into_iter().map(view).collect();
         set_behind(&mut views);

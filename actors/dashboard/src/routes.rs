@@ -79,7 +79,7 @@ pub(crate) async fn bounded<B: MessageBody + 'static>(
     }
     match request.app_data::<SharedState>() {
         Some(state) if client_port::has(&request) => {
-            let port = state.extras.client_port.as_ref();
+            let port = state.client_port.as_ref();
             client_port::check(&request, port, &state.sources.names).await?;
         }
         Some(state) => debug_port::check(&request, state).await?,
@@ -396,7 +396,7 @@ async fn change_authority(request: HttpRequest, body: web::Payload, state: Share
     let wanted = wanted.map_err(|_| bad("use `quorate rotate-ca`"))?;
     let refused = |text: String| Refusal::new(StatusCode::CONFLICT, text);
     let change =
-        state.extras.authority.clone().ok_or_else(|| refused("this node has no [tls]".into()))?;
+        state.sources.authority.clone().ok_or_else(|| refused("this node has no [tls]".into()))?;
     let files =
         web::block(move || change(wanted)).await.map_err(|error| refused(error.to_string()))?;
     Ok(HttpResponse::Ok().json(files.map_err(|error| refused(error.to_string()))?))

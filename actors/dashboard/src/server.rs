@@ -23,9 +23,9 @@ use quorate_gateway::HttpStream;
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
-    client_port::Login,
+    client_port::{ClientPort, Login},
     inspect, routes,
-    sources::{Extras, Sources},
+    sources::Sources,
     state::{AppState, SharedState},
 };
 
@@ -54,15 +54,6 @@ pub(crate) fn headers() -> DefaultHeaders {
         .add(("X-Content-Type-Options", "nosniff"))
 }
 
-/// Builds the server. It runs once its future is polled, on two actix-web threads: one acceptor and
-/// one worker. Await the future in a tokio runtime or an actix system.
-///
-/// # Errors
-/// The socket cannot be used.
-pub fn serve(listener: TcpListener, sources: Sources) -> io::Result<(Server, ServerHandle)> {
-    serve_with(listener, sources, Extras::default())
-}
-
 /// The routes, behind the checks of every request.
 fn app(
     state: SharedState,
@@ -79,12 +70,13 @@ fn app(
     app.wrap(from_fn(routes::bounded)).wrap(headers())
 }
 
-fn serve_with(
+/// Builds the server. It runs once its future is polled, on two actix-web threads: one acceptor and one worker.
+fn serve(
     listener: TcpListener,
     sources: Sources,
-    extras: Extras,
+    client_port: Option<ClientPort>,
 ) -> io::Result<(Server, ServerHandle)> {
-    let state = web::Data::new(AppState::new(sources, extras));
+    let state = web::Data::new(AppState::new(sources, client_port));
     let address = listener.local_addr()?;
     let service = move || {
         inspect::start(&state);
@@ -164,22 +156,14 @@ impl Drop for Handle {
     }
 }
 
-/// Starts the server on its own threads.
+/// Starts the server on its own threads. With a `client_port`, it serves there too.
 ///
 /// # Errors
 /// The socket cannot be used, or the thread cannot be spawned.
-pub fn spawn_thread(listener: TcpListener, sources: Sources) -> io::Result<Handle> {
-    spawn_thread_with(listener, sources, Extras::default())
-}
-
-/// Like [`spawn_thread`], with further sources.
-///
-/// # Errors
-/// As for [`spawn_thread`].
-pub fn spawn_thread_with(
+pub fn spawn_thread(
     listener: TcpListener,
     sources: Sources,
-    extras: Extras,
+    client_port: Option<ClientPort>,
 ) -> io::Result<Handle> {
     let address = listener.local_addr()?;
     let (sender, receiver) = mpsc::sync_channel(1);
@@ -189,7 +173,7 @@ pub fn spawn_thread_with(
         let served = runtime.and_then(|runtime| {
             // actix-web must be built inside the runtime.
             runtime.block_on(async {
-                let (server, handle) = serve_with(listener, sources, extras)?;
+                let (server, handle) = serve(listener, sources, client_port)?;
                 // The send fails only if the caller's thread has exited.
                 let _ = sender.send(Ok(handle));
                 server.await
@@ -207,7 +191,7 @@ pub fn spawn_thread_with(
 
 /// Serves the client port's connections, on the current thread.
 async fn serve_client_port(state: SharedState) {
-    let Some(port) = &state.extras.client_port else { return };
+    let Some(port) = &state.client_port else { return };
     let Some(mut connections) = port.connections.lock().ok().and_then(|mut it| it.take()) else {
         return;
     };
@@ -230,7 +214,7 @@ async fn serve_client_port(state: SharedState) {
         let served = service.call((stream, Some(peer)));
         let login = next.take();
         actix_web::rt::spawn(async move {
-            let Some(port) = &state.extras.client_port else { return };
+            let Some(port) = &state.client_port else { return };
             tokio::select! {
                 _ = served => {}
                 () = port.removal(&login) => {}

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     backup::BackupOf,
-    client_port::ClientPort,
     inspect::{exchange::Exchange, views::LogWindow},
     messages::NodeView,
     metrics::Measured,
@@ -101,16 +100,8 @@ pub struct Sources {
     pub names: Vec<String>,
     /// The token that remote requests must present, if any.
     pub token: Option<String>,
-}
-
-/// The sources that a node may lack.
-#[derive(Default)]
-#[non_exhaustive]
-pub struct Extras {
     /// The node's zone.
     pub zone: Option<String>,
-    /// Serves the endpoints on the client port too.
-    pub client_port: Option<ClientPort>,
     /// Opens the debug port to the node's own user.
     pub local_token: Option<crate::LocalToken>,
     /// Whether the node keeps values on disk.
@@ -118,6 +109,5 @@ pub struct Extras {
     /// Describes the store's archive.
     pub archive: Option<Arc<dyn Fn() -> quorate_archive::Status + Send + Sync>>,
     /// Reads or replaces the files of the node's CA.
-    #[doc(hidden)]
     pub authority: Option<crate::authority::ChangeAuthority>,
 }

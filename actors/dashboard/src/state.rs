@@ -8,7 +8,7 @@ use std::{
 use actix_web::{HttpRequest, http::StatusCode, web};
 use quorate_cluster::Faults;
 use quorate_protocol::{Name, Role};
-use quorate_runtime::internal::lock;
+use quorate_runtime::lock;
 use serde_json::json;
 
 use crate::{
@@ -16,16 +16,17 @@ use crate::{
     answer::{Refusal, forbidden, unavailable},
     asker::{Asker, NoAnswer},
     backup::Backups,
+    client_port::ClientPort,
     inspect::inspector::Inspector,
     messages::NodeView,
-    sources::{Extras, LOOK_TIMEOUT, STATUS_TIMEOUT, Sources},
+    sources::{LOOK_TIMEOUT, STATUS_TIMEOUT, Sources},
     status::NodeStatus,
 };
 
 /// State shared by the handlers.
 pub(crate) struct AppState {
     pub(crate) sources: Sources,
-    pub(crate) extras: Extras,
+    pub(crate) client_port: Option<ClientPort>,
     pub(crate) asker: Asker<NodeStatus>,
     pub(crate) inspector: Inspector,
     pub(crate) looker: Asker<Vec<NodeView>>,
@@ -38,7 +39,7 @@ pub(crate) struct AppState {
 pub(crate) type SharedState = web::Data<AppState>;
 
 impl AppState {
-    pub(crate) fn new(sources: Sources, extras: Extras) -> Self {
+    pub(crate) fn new(sources: Sources, client_port: Option<ClientPort>) -> Self {
         let me = Name::of_node(sources.node.id(), Role::Outside);
         let asker = Asker::new(me, sources.ask_status.clone(), STATUS_TIMEOUT);
         let looker = Asker::new(me, sources.look.clone(), LOOK_TIMEOUT);
@@ -47,7 +48,7 @@ impl AppState {
         let inspector = Inspector::new(&sources);
         AppState {
             sources,
-            extras,
+            client_port,
             asker,
             inspector,
             looker,
@@ -72,7 +73,7 @@ impl AppState {
     }
 
     pub(crate) fn archive(&self) -> quorate_archive::Status {
-        self.extras.archive.as_ref().map(|status| status()).unwrap_or_default()
+        self.sources.archive.as_ref().map(|status| status()).unwrap_or_default()
     }
 
     /// What limits this node, and the clients that wait.
@@ -93,7 +94,7 @@ impl AppState {
 
     /// The statistics of this node's values on disk, if it has any and its replicas answer.
     pub(crate) async fn cold_figures(&self) -> Option<BTreeMap<&'static str, u64>> {
-        if !self.extras.values_on_disk {
+        if !self.sources.values_on_disk {
             return None;
         }
         let groups = self.status().await.ok()?.groups;

@@ -48,13 +48,7 @@ pub struct Members {
     /// Numbers of the nodes that are allowed to join.
     pub expected: Vec<u32>,
     /// Whether this node can reach a majority of the voters, counting itself.
-    #[serde(default = "yes")]
     pub majority: bool,
-}
-
-/// The default for older versions, which omit the field.
-fn yes() -> bool {
-    true
 }
 
 /// A group's shards, according to the replica's applied state.

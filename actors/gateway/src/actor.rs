@@ -34,7 +34,7 @@ use bytes::BytesMut;
 use quorate_clerk::{CallOutcomes, Outcomes};
 use quorate_kvserver::{HASH_SLOT_COUNT, HashSlot};
 use quorate_protocol::{Name, NodeId, families::Families};
-use quorate_runtime::{Actor, Context, Sender, internal::busy_nodes};
+use quorate_runtime::{Actor, Context, Sender};
 use quorate_shardmaster::{Configuration, ShardId};
 use tokio::time::Instant;
 
@@ -60,7 +60,7 @@ pub use self::{
     timer::Timer,
 };
 use crate::{
-    ClusterStatus, ConnectionId, Feed, HttpSink, KnownUsers, Message, NodeInfo, Seq, SocketThreads,
+    ClusterStatus, ConnectionId, HttpSink, KnownUsers, Message, NodeInfo, Seq, SocketThreads,
 };
 
 /// The gateway's actor.
@@ -170,7 +170,7 @@ impl Gateway {
         self.info.now_us = self.began_us + ctx.uptime().as_micros() as u64;
         self.info.clock_us = self.config.clock.map_or(self.info.now_us, |clock| clock());
         self.info.uptime_s = self.info.now_us.saturating_sub(self.began_us) / 1_000_000;
-        let (excused, room) = (busy_nodes(ctx.node()).excused, self.clients.room(&self.info));
+        let (excused, room) = (ctx.node().busy_nodes().excused, self.clients.room(&self.info));
         self.requests.admission.update(ctx.uptime(), excused, room);
     }
 
@@ -528,18 +528,16 @@ impl Actor for Gateway {
             Message::Counted(keys) => self.info.replicas.on_counted(keys),
             Message::Changed(changes) => self.on_changes(from.group, changes, ctx),
             Message::Listening(node) => self.on_listening(node, ctx),
-            Message::Relaying(Feed { news: Some(news), .. }) => {
-                self.on_news(from.node.machine(), &news, ctx)
-            }
+            Message::News(news) => self.on_news(from.node.machine(), &news, ctx),
             Message::Relaying(feed) => {
                 if self.caches.feeds.on_report(from.node.machine(), feed, self.info.now_us) {
                     self.doubt_caches("the relayed changes have a gap", ctx);
                 }
                 self.confirm_listeners(ctx);
             }
-            Message::Relayed { publications, keys, has_more } => {
+            Message::Relayed { publications, keys, has_more, mark } => {
                 self.caches.feeds.on_relayed(from.node.machine());
-                self.on_relayed(publications, &keys, has_more, ctx)
+                self.on_relayed((&publications, &keys), (has_more, mark), ctx)
             }
             Message::Managed(id, token, managed) => {
                 if let Some(client) = self.clients.get_mut(&id) {

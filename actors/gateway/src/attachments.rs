@@ -2,10 +2,7 @@
 
 use bytes::Bytes;
 use memchr::memmem;
-use quorate_kvserver::{
-    Op, RedisCall,
-    internal::{Attachment, Subscribers, Tracker, Waiting},
-};
+use quorate_kvserver::{Op, RedisCall, Subscribers, Tracker, Waiting};
 
 use crate::{NodeInfo, Publication, channels::Kind};
 
@@ -25,7 +22,6 @@ pub(crate) fn add_subscribers(call: &mut RedisCall, node: &NodeInfo) {
     // The gateway does not have the text of a function.
     let is_function = call.command().is_some_and(|it| it.name.starts_with("fcall"));
     if Kind::ALL.into_iter().all(|kind| census.len(kind) == 0)
-        || node.owner().is_none()
         || !(is_function || call.is_script() && call.args.iter().any(mentions))
     {
         return;
@@ -56,9 +52,7 @@ pub(crate) fn add_subscribers(call: &mut RedisCall, node: &NodeInfo) {
         found.dedup();
         found
     });
-    Attachment::change(call, |it| {
-        it.subscribers = Subscribers { channels, patterns, shard_channels }
-    });
+    call.attach(|it| it.subscribers = Subscribers { channels, patterns, shard_channels });
 }
 
 /// Marks the writes of a caching client with their author, if they have one, and has its scripts tell what they read.
@@ -70,7 +64,7 @@ pub(crate) fn add_tracking(
     match op {
         Op::Redis(call) if !call.is_read => {
             let (author, tells_reads) = (author(call), tells_reads && call.is_script());
-            Attachment::change(call, |it| (it.author, it.tells_reads) = (author, tells_reads));
+            call.attach(|it| (it.author, it.tells_reads) = (author, tells_reads));
         }
         Op::Atomic { ops, .. } => {
             ops.iter_mut().for_each(|op| add_tracking(op, author, tells_reads))
@@ -82,6 +76,6 @@ pub(crate) fn add_tracking(
 
 /// Makes a call carry a request about waiters.
 pub(crate) fn with_waiting(mut call: RedisCall, request: Waiting) -> Op {
-    Attachment::change(&mut call, |it| it.waiting = Some(request));
+    call.attach(|it| it.waiting = Some(request));
     Op::Redis(call)
 }

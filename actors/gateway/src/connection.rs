@@ -23,9 +23,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use quorate_clerk::Outcome;
-use quorate_kvserver::{
-    Key, Need, Op, RedisCall, Reply, Version, Watched, internal::may_have_long_reply,
-};
+use quorate_kvserver::{Key, Need, Op, RedisCall, Reply, Version, Watched, may_have_long_reply};
 use quorate_shardmaster::Reply as ShardmasterReply;
 
 pub use self::submission::{Seq, Submission, Work};
@@ -418,11 +416,6 @@ impl Connection {
         }
     }
 
-    /// The former name of [`Connection::complete_call`].
-    pub fn told(&mut self, seq: Seq, answer: Value) {
-        self.complete_call(seq, answer);
-    }
-
     /// Fails the clerk's requests in flight, whose outcomes will never arrive. A write may or may
     /// not take effect.
     pub fn abandon(&mut self) {
@@ -641,10 +634,7 @@ impl Connection {
             Action::Watch(call) => {
                 let token = self.replies.next_seq().0;
                 self.session.watched.await_versions(token);
-                let op = match node.replicas.may_lack_one_store() {
-                    true => Op::Redis(call.clone()),
-                    false => Op::Fetch { call: call.clone(), need: Need::Version },
-                };
+                let op = Op::Fetch { call: call.clone(), need: Need::Version };
                 let (footprint, bytes) = (Footprint::of(&op), op.weight());
                 (Work::Operate(op), Responder::Versions(Box::new(call), token), footprint, bytes)
             }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::BytesMut;
-use quorate_runtime::internal::lock;
+use quorate_runtime::lock;
 use quorate_tls::Tls;
 use rustls::ServerConnection;
 use tokio::net::TcpStream;

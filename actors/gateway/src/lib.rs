@@ -78,6 +78,7 @@ mod messages;
 mod node;
 mod order;
 mod pipe;
+mod replies;
 mod scripts;
 mod session;
 mod settings;
@@ -89,14 +90,23 @@ mod stream;
 mod tally;
 mod waiting;
 
+pub use crate::{
+    actor::{
+        config::Wiring,
+        gateway,
+        listeners::{Ports, connect},
+    },
+    bottleneck::{Bottleneck, Crowd, LIMITS},
+    limits::OPERATIONS_MAX,
+    pipe::Pipe,
+};
 pub use access_log::AccessLogCall;
 pub use actor::reports::ANSWER_KINDS;
 pub use actor::{Config, Counts, Gateway, Timer, Totals};
 pub use channels::Channels;
 pub use cmd::{
-    ArchiveCall, Connections, Counted, GatewayCall, GroupMembers, Manage, Managed, MemberView,
-    MembershipOutcome, Part, Pause, Selection, Tracking, TrackingMode, Transaction, WatchList,
-    Watching,
+    ArchiveCall, Connections, GatewayCall, GroupMembers, Manage, MemberView, MembershipOutcome,
+    Part, Pause, Selection, Tracking, TrackingMode, Transaction, WatchList,
 };
 pub use command_stats::CommandStats;
 pub use connection::{Connection, Seq, Submission, Work};
@@ -114,6 +124,7 @@ pub use node::{
 };
 pub use quorate_kvserver::Publication;
 pub use quorate_redis::resp;
+pub use replies::AnswerDecoder;
 pub use scripts::Scripts;
 pub use session::{Replies, Session};
 pub use settings::Settings;
@@ -122,21 +133,3 @@ pub use slow_log::SlowLogCall;
 pub use socket::Socket;
 pub use socket_threads::SocketThreads;
 pub use tally::Tally;
-
-/// What only the node and the simulator need. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        actor::{
-            config::Wiring,
-            gateway,
-            listeners::{Ports, connect},
-        },
-        bottleneck::{Bottleneck, Crowd, LIMITS},
-        limits::OPERATIONS_MAX,
-        pipe::Pipe,
-    };
-}
-
-/// The former name of [`KeyspaceStats`].
-pub type Held = KeyspaceStats;

@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
-use quorate_clerk::{Administered, Outcomes};
-use quorate_kvserver::{Changes, Database, MemoryLimit};
-use quorate_protocol::internal::spaced;
-use quorate_protocol::{FeatureLevel, GroupId, NodeId, Protocol, families::Families};
+use quorate_clerk::{CallOutcomes, Outcomes};
+use quorate_kvserver::{Changes, Database, Mark, MemoryLimit};
+use quorate_protocol::{GroupId, NodeId, families::Families};
+use quorate_protocol::{decode, encode, spaced};
 use quorate_runtime::Sender;
 use quorate_shardmaster::Configuration;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{KnownUsers, Member, MembershipOutcome, Publication, Socket};
 
@@ -19,6 +19,7 @@ pub struct ConnectionId(pub u64);
 
 /// A message to the gateway. Only the serializable variants come from other nodes.
 #[derive(Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Message {
     /// From the listener: a client has connected.
     #[serde(skip)]
@@ -40,7 +41,7 @@ pub enum Message {
     Outcomes(ConnectionId, Outcomes),
     /// From the clerk: the shardmaster's replies. Tokens are request sequence numbers.
     #[serde(skip)]
-    Administered(ConnectionId, Administered),
+    Administered(ConnectionId, CallOutcomes),
     /// From the clerk: it has started. Requests from before a restart get no reply.
     #[serde(skip)]
     ClerkStarted,
@@ -103,6 +104,9 @@ pub enum Message {
         keys: Vec<Bytes>,
         /// Whether any other key may have changed too.
         has_more: bool,
+        /// Who has made these changes, or which hash slots have moved.
+        #[serde(skip)]
+        mark: Option<Mark>,
     },
     /// From the node of a sharded store: the keys that each group serves, by database.
     #[serde(skip)]
@@ -113,11 +117,55 @@ pub enum Message {
     /// From another gateway, every second: its node leads these groups. A node without a replica of a group has no other
     /// way to know the leader.
     Leading(NodeId, Vec<GroupId>),
-    /// From another gateway, in answer to [`Message::Listening`]: what it has relayed to this node. Or else news of its clients.
+    /// From another gateway, in answer to [`Message::Listening`]: what it has relayed to this node.
     Relaying(Feed),
+    /// From another gateway: encoded news of its clients.
+    #[serde(skip)]
+    News(Bytes),
     /// From the debug endpoints: requests the users, for a login on the client port. At most one is in flight.
     #[serde(skip)]
     AskUsers(Sender<KnownUsers>),
+}
+
+/// News are encoded as an empty feed. A mark is encoded as the last publication, on a shard channel, which no keyspace event has.
+impl Serialize for Message {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let folded = match self {
+            Message::News(news) => {
+                Message::Relaying(Feed { news: Some(news.clone()), ..Feed::default() })
+            }
+            Message::Relayed { publications, keys, has_more, mark: Some(mark) } => {
+                let last =
+                    Publication { channel: Bytes::new(), message: encode(mark), is_of_shard: true };
+                let publications = publications.iter().cloned().chain([last]).collect();
+                Message::Relayed {
+                    publications,
+                    keys: keys.clone(),
+                    has_more: *has_more,
+                    mark: None,
+                }
+            }
+            message => return Message::serialize(message, serializer),
+        };
+        Message::serialize(&folded, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Message {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut message = Message::deserialize(deserializer)?;
+        match &mut message {
+            Message::Relaying(Feed { news: Some(news), .. }) => {
+                return Ok(Message::News(news.clone()));
+            }
+            Message::Relayed { publications, mark, .. } => {
+                let last = publications.pop_if(|last| last.is_of_shard);
+                *mark = last.and_then(|last| decode(&last.message).ok());
+            }
+            _ => {}
+        }
+        Ok(message)
+    }
 }
 
 /// The changes that one node relays to another.
@@ -130,7 +178,7 @@ pub struct Feed {
     pub messages: u64,
     /// The groups whose changes are all relayed from now on.
     pub groups: Vec<GroupId>,
-    /// News of the sender's clients, in place of all the above.
+    /// Only in the encoding of a [`Message::News`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) news: Option<Bytes>,
 }
@@ -138,7 +186,7 @@ pub struct Feed {
 /// The status of this node's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// Each group with a local replica. An unsharded store has only g1. Of g0, the shardmaster, only the feature level counts.
+    /// Each group with a local replica. An unsharded store has only g1. The shardmaster, g0, does not count.
     pub groups: BTreeMap<GroupId, GroupSummary>,
 }
 
@@ -151,11 +199,6 @@ pub struct GroupSummary {
     pub bytes: u64,
     /// Whether the replica has recovered.
     pub ready: bool,
-    /// The feature level of the group, as the replica knows it.
-    pub feature_level: FeatureLevel,
-    /// Whether the group has reached [`FeatureLevel::ONE_STORE`] but does not yet know that all
-    /// other groups have.
-    pub is_ahead: bool,
     /// Its keyspace statistics.
     pub held: KeyspaceStats,
     /// Its log and snapshot statistics.
@@ -252,6 +295,7 @@ quorate_runtime::kinds!(Message {
     Families,
     Leading,
     Relaying,
+    News,
     AskUsers
 });
 
@@ -260,16 +304,6 @@ impl quorate_runtime::WireMessage for Message {
         match self {
             Message::UsersKnown { .. } => quorate_runtime::Class::Answer,
             _ => quorate_runtime::Class::Request,
-        }
-    }
-
-    fn protocol(&self) -> Protocol {
-        match self {
-            Message::UsersChanged { .. } | Message::UsersKnown { .. } => Protocol::USERS,
-            Message::Listening(_) | Message::Relayed { .. } => Protocol::GROWTH,
-            Message::Relaying(Feed { news: Some(_), .. }) => Protocol::NEWS,
-            Message::Leading(..) | Message::Relaying(_) => Protocol::ONE_STORE,
-            _ => Protocol::MESSAGES,
         }
     }
 }
@@ -316,9 +350,7 @@ impl fmt::Display for Message {
             Message::UsersKnown { node, change } => write!(f, "UsersKnown {node} {change}"),
             Message::Changed(Some(changes)) => write!(f, "Changed {} events", changes.events.len()),
             Message::Leading(node, groups) => write!(f, "Leading {node} {} groups", groups.len()),
-            Message::Relaying(Feed { news: Some(news), .. }) => {
-                write!(f, "Relaying news, {} bytes", news.len())
-            }
+            Message::News(news) => write!(f, "News {} bytes", news.len()),
             Message::Relaying(feed) => write!(f, "Relaying {} groups", feed.groups.len()),
             Message::Listening(node) => write!(f, "Listening {node}"),
             Message::Relayed { keys, .. } => write!(f, "Relayed {} keys", keys.len()),

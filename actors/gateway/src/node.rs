@@ -7,8 +7,8 @@ mod topology;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use quorate_kvserver::{HashSlot, Op, commands::REDIS_8};
-use quorate_protocol::{FeatureLevel, GroupId, NodeId};
+use quorate_kvserver::{HashSlot, Op};
+use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::Configuration;
 
 pub use self::{
@@ -19,7 +19,10 @@ pub use self::{
 };
 use crate::channels::Census;
 use crate::{Channels, ClusterStatus, CommandStats, Counters, Pause, Rates, Scripts, Settings};
-use quorate_kvserver::internal::Owner;
+use quorate_kvserver::Owner;
+
+/// The Redis version reported to clients, which use it to choose their commands.
+pub(crate) const REDIS_VERSION: &str = "8.8.0";
 
 /// How to handle a key whose leader is another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,8 +81,7 @@ impl NodeInfo {
     /// Updates the status of the local replicas. An unreachable leader is ignored as stale.
     pub fn on_status(&mut self, status: &ClusterStatus) {
         let mut status = status.clone();
-        self.replicas.shardmaster_level =
-            status.groups.remove(&GroupId(0)).map(|it| it.feature_level);
+        status.groups.remove(&GroupId(0));
         self.replicas.on_status(&status, self.now_us);
         let leaders = status.groups.iter().filter_map(|(id, group)| Some((*id, group.leader?)));
         self.topology.note_led(self.now_us);
@@ -125,12 +127,6 @@ impl NodeInfo {
         self.shards().is_none_or(|shards| shards == 1)
     }
 
-    /// The former name of [`Self::is_sharded`].
-    #[deprecated(note = "use `is_sharded`")]
-    pub fn is_divided(&self) -> bool {
-        self.is_sharded()
-    }
-
     /// Like [`Topology::reaches`], but a new peer counts as reachable while its first link is still
     /// expected.
     pub fn reaches(&self, op: &Op) -> bool {
@@ -145,32 +141,9 @@ impl NodeInfo {
         first.filter(|_| groups.all(|other| other == first))
     }
 
-    /// Whether a pipeline may run as one operation. On several groups, that takes batches that know all its commands.
-    pub(crate) fn may_bundle(&self) -> bool {
-        let replicas = &self.replicas;
-        match replicas.groups().next() {
-            Some(_) => {
-                replicas.are_one_store()
-                    && (self.has_one_shard() || replicas.have_level(FeatureLevel::FULL_BATCHES))
-            }
-            None => replicas.shardmaster_level >= Some(FeatureLevel::FULL_BATCHES),
-        }
-    }
-
-    /// Whether blocked clients, caches and settings are those of the whole store.
-    pub(crate) fn shares_connections(&self) -> bool {
-        match self.replicas.groups().next() {
-            Some(_) => self.replicas.have_level(FeatureLevel::CONNECTIONS),
-            None => self.replicas.shardmaster_level >= Some(FeatureLevel::CONNECTIONS),
-        }
-    }
-
-    /// This gateway's name in attachments, if all groups can read those.
+    /// This gateway's name in attachments, once it has started.
     pub(crate) fn owner(&self) -> Option<Owner> {
-        // The groups of a store that is sharded by hand raise their levels one by one.
-        let may_lag = self.is_sharded() && self.topology.may_have_older_peer;
-        let life = self.topology.life.filter(|_| self.shares_connections() && !may_lag)?;
-        Some(Owner { node: self.topology.own().node.0, life })
+        Some(Owner { node: self.topology.own().node.0, life: self.topology.life? })
     }
 
     /// The subscribers that clients count. A node of Redis Cluster counts only its own.
@@ -207,50 +180,21 @@ impl NodeInfo {
         if self.redirects() { "cluster" } else { "standalone" }
     }
 
-    /// The Redis version reported to clients, which use it to choose their commands.
-    pub(crate) fn redis_version(&self) -> &'static str {
-        let mut levels = self.replicas.groups().filter_map(|group| self.replicas.level(group));
-        // A new group has the first level for a moment, and then jumps to the newest.
-        if levels.any(|level| (FeatureLevel(1)..REDIS_8).contains(&level)) {
-            "7.2.4"
-        } else {
-            "8.8.0"
-        }
-    }
-
     /// Whether the machine lacks memory for an operation. Scripts are allowed, because they may
     /// free memory.
     pub(crate) fn lacks_memory_for(&self, op: &Op) -> bool {
         self.usage.is_memory_short && op.may_grow()
     }
 
-    /// Whether a read may follow earlier writes through the log. Its group must have the required
-    /// feature level. With several shards, its keys must share a hash slot.
+    /// Whether a read may follow earlier writes through the log. With several shards, its keys must share a hash slot.
     pub(crate) fn orders(&self, read: &Op) -> bool {
-        let has_keys = read.keys().next().is_some();
-        if (!has_keys || matches!(read, Op::Fetch { .. }))
-            && !self.replicas.have_level(FeatureLevel::LOW_COSTS)
-        {
-            return false;
-        }
-        if !has_keys {
+        if read.keys().next().is_none() {
             // A search in the log would hold up its group until the index is built.
             return self.has_one_shard() && !read.calls().any(|call| call.is_search());
         }
-        if !self.is_sharded() {
-            return self.replicas.have_level(Op::ATOMIC);
-        }
         let mut slots = read.hash_slots();
-        let Some(first) = slots.next() else { return false };
-        let has_level = match self.topology.group_of(first).map(|group| self.replicas.level(group))
-        {
-            Some(Some(level)) => level >= Op::ATOMIC,
-            // The group has no local replica. Its level is close to the local ones, because only
-            // adjacent versions share a cluster.
-            Some(None) => self.replicas.have_level(FeatureLevel::GROWTH),
-            None => false,
-        };
-        has_level && (self.has_one_shard() || slots.all(|slot| slot == first))
+        let Some(first) = slots.next().filter(|_| self.is_sharded()) else { return true };
+        self.group_of(first).is_some() && (self.has_one_shard() || slots.all(|slot| slot == first))
     }
 
     /// The number of shards, or `None` if the store is unsharded. It is 0 until the configuration is known.
@@ -265,7 +209,7 @@ impl NodeInfo {
 
     /// Whether this node has a replica of the group.
     pub(crate) fn has_replica(&self, group: GroupId) -> bool {
-        self.replicas.level(group).is_some()
+        self.replicas.groups().any(|own| own == group)
     }
 
     /// The groups whose local replica runs and has a leader.

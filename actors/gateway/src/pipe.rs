@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::{BufMut, BytesMut};
-use quorate_runtime::internal::lock;
+use quorate_runtime::lock;
 
 /// The bytes that may be unread in each direction.
 const CAPACITY: usize = 256 * 1024;
@@ -55,7 +55,7 @@ impl Pipe {
     }
 
     /// Waits for input, and returns its length. That is 0 once the other end has closed the connection.
-    pub async fn read(&self, buffer: &mut BytesMut) -> usize {
+    pub async fn read(&self, buffer: &mut impl BufMut) -> usize {
         poll_fn(|cx| self.poll_read_ready(cx)).await;
         self.try_read(buffer).unwrap_or(0)
     }

@@ -1,10 +1,8 @@
 //! Blocking commands and their deadlines.
 
 use bytes::Bytes;
-use quorate_kvserver::{
-    Op, RedisCall, Value, commands,
-    internal::{Notice, Owner, RosterId, Ticket, Waiting, waiters},
-};
+use quorate_kvserver::{Notice, Op, Owner, RedisCall, RosterId, Ticket, Value, Waiting, commands};
+use quorate_redis::waiters;
 
 use crate::{NodeInfo, Session, attachments::with_waiting};
 
@@ -52,12 +50,12 @@ impl BlockingCall {
     }
 
     /// Gives the command a ticket, if it has none and a group can queue it.
-    pub(crate) fn draw_ticket(&mut self, owner: Option<Owner>, client: u64) {
+    fn draw_ticket(&mut self, owner: Option<Owner>, client: u64) {
         if let Some(owner) =
             owner.filter(|_| self.ticket.is_none() && waiters::kind(&self.call).is_some())
         {
             self.ticket = Some(Ticket { owner, client, number: self.call.unix_us });
-            self.call.user = [&self.user[..], &self.call.user].concat().into();
+            self.call.user = self.user.clone();
         }
     }
 

@@ -9,9 +9,7 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 use quorate_rsm::{Answers, Message as ToRsm, Outcome, Placing, Request, Submit};
-use quorate_runtime::{
-    Actor, Context, Directory, Mailbox, PeerSender, Sender, internal::busy_nodes,
-};
+use quorate_runtime::{Actor, Context, Directory, Mailbox, PeerSender, Sender};
 
 use crate::{
     divisible::has_anchor,
@@ -137,13 +135,9 @@ impl KvServer {
         step: impl FnOnce(&mut Relay, Duration) -> Deliveries,
     ) {
         let Some(Relaying { relay, servers, .. }) = &mut self.relaying else { return };
-        relay.excused = busy_nodes(ctx.node()).excused;
+        relay.excused = ctx.node().busy_nodes().excused;
         for ((group, node), messages) in step(relay, ctx.uptime()) {
-            // Send newer message types separately, so that an older node can still decode the rest.
-            let (old, new): (Vec<_>, Vec<_>) =
-                messages.into_iter().partition(|message| message.feature_level() == Op::LOANS);
-            let kinds = [old, new].into_iter().filter(|messages| !messages.is_empty());
-            for messages in kinds.flat_map(|messages| in_messages(messages, LoanMessage::weight)) {
+            for messages in in_messages(messages, LoanMessage::weight) {
                 servers.send(
                     ctx.name(),
                     group,

@@ -44,19 +44,14 @@ pub(crate) const SHORT_REPLIES: [&str; 32] = [
 ];
 
 impl Op {
-    /// Creates a bundle. It ends with an empty transaction, which marks it and has a reply of its own. It requires feature
-    /// level 5.
-    pub fn bundle(mut ops: Vec<Op>) -> Op {
-        ops.push(Op::Atomic { conditions: vec![], ops: vec![] });
-        Op::Atomic { conditions: vec![], ops }
+    /// Creates a bundle.
+    pub fn bundle(ops: Vec<Op>) -> Op {
+        Op::Bundle { conditions: vec![], ops }
     }
 
     /// Returns the commands of a bundle, or `None` for any other operation.
     pub fn bundled(&self) -> Option<&[Op]> {
-        let Op::Atomic { ops, .. } = self else { return None };
-        let (mark, commands) = ops.split_last()?;
-        (matches!(mark, Op::Atomic { .. }) && !crate::chain::has_transaction(ops))
-            .then_some(commands)
+        if let Op::Bundle { ops, .. } = self { Some(ops) } else { None }
     }
 
     /// Whether this is a bundle whose values are too large, given the size of each key.

@@ -77,15 +77,16 @@ pub fn anchor(tag: &[u8], id: u64) -> Watched {
 
 /// Whether an operation has an [`anchor`].
 pub fn has_anchor(op: &Op) -> bool {
-    let Op::Atomic { conditions, .. } = op else { return false };
+    let (Op::Atomic { conditions, .. } | Op::Bundle { conditions, .. }) = op else { return false };
     let [Watched { key, version: Version(0), .. }] = &conditions[..] else { return false };
     key.split_last_chunk::<{ size_of::<u64>() }>().is_some_and(|(name, _)| name.ends_with(MARK))
 }
 
 /// Whether an operation has an anchor and is divisible.
 pub(crate) fn is_for_sequencer(op: &Op) -> bool {
-    let Op::Atomic { ops, .. } = op else { return false };
-    let commands = op.bundled().unwrap_or(ops);
+    let (Op::Atomic { ops: commands, .. } | Op::Bundle { ops: commands, .. }) = op else {
+        return false;
+    };
     Divided::of(op).is_some() || has_anchor(op) && !commands.is_empty() && are_divisible(commands)
 }
 

@@ -1,10 +1,8 @@
 //! Glances: fetches of many clients' strings at once. No key holds up the others, since a locked one is only marked.
-//!
-//! Below feature level 8, a group takes a glance for an ordinary fetch, and returns copies.
 
 use bytes::Bytes;
-use quorate_protocol::internal::{Flaw, has_flaw};
-use quorate_redis::internal::{PREFETCH_KEYS_MAX, hash};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_redis::{PREFETCH_KEYS_MAX, hash};
 
 use crate::{Database, Key, Need, Op, RedisCall, Reply, Store, Version, limits::GLANCE_BYTES_MAX};
 
@@ -26,7 +24,7 @@ pub fn is_glance(op: &Op) -> bool {
 /// Whether an operation is the first of two glances. The second one proves that its versions are current, so it needs no barrier.
 pub(crate) fn may_be_stale(op: &Op) -> bool {
     let is_first =
-        |need| need == Need::Small || need == Need::String && has_flaw(Flaw::OnlyGlanceStale);
+        |need| need == Need::Small || need == Need::String && is_planted(Bug::OnlyGlanceStale);
     matches!(op, Op::Fetch { need, .. } if is_first(*need)) && is_glance(op)
 }
 

@@ -72,10 +72,10 @@ pub mod backup;
 mod bundle;
 mod capacity;
 mod chain;
-mod deprecated;
 mod divisible;
 mod encoding;
 mod glance;
+mod legacy;
 mod limits;
 mod loans;
 mod long_replies;
@@ -92,8 +92,16 @@ mod store;
 mod transaction;
 mod waiters;
 
+pub use crate::{
+    chain::chain,
+    divisible::{anchor, are_divisible, gatherer, has_anchor, runs_in_parts},
+    glance::{Sight, Sights, glance, is_glance},
+    loans::{Division, JoinError, divide, divide_joint, undivided},
+    long_replies::may_have_long_reply,
+    waiters::Notice,
+};
 pub use actor::KvServer;
-pub use encoding::translated;
+pub use legacy::replies::translated;
 pub use limits::{KEPT_ANSWER_BYTES_MAX, LISTED_KEYS_MAX};
 pub use loans::{Envelope, LoanMessage, Peer, RelayConfig};
 pub use messages::{KvError, Reply};
@@ -107,40 +115,14 @@ pub use quorate_redis::{
     Pair, PairExtras, Publication, RedisCall, Row, STRING_BYTES_MAX, Server, Snapshot,
     VALUE_BYTES_MAX, Value, Version, Versioned, Watched, canonical_i64, commands, users,
 };
+pub use quorate_redis::{
+    Attachment, EventClasses, Mark, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting,
+    take_reads,
+};
+pub use quorate_redis::{Probing, Progress};
 pub use request::{Message, Served};
 pub use shards::{
-    Chunk, ChunkError, ChunkExtras, ChunkRound, Command, Cursor, Holdings, HoldingsExtras,
-    KEY_COST, LARGE_KEY_BYTES, LargeKey, Load, Machine, MemoryUse, Moving, Phase, ROUNDS_MAX, View,
+    Chunk, ChunkError, ChunkExtras, ChunkRound, Command, Cursor, Holdings, KEY_COST,
+    LARGE_KEY_BYTES, LargeKey, Load, Machine, MemoryUse, Moving, Phase, ROUNDS_MAX, View,
 };
 pub use store::{Restore, Store};
-
-/// The former name of [`Chunk`].
-#[deprecated(note = "use `Chunk`")]
-pub type Piece = Chunk;
-
-/// The former name of [`ChunkExtras`].
-#[deprecated(note = "use `ChunkExtras`")]
-pub type PieceExtras = ChunkExtras;
-
-/// The former name of [`ChunkRound`].
-#[deprecated(note = "use `ChunkRound`")]
-pub type PieceRound = ChunkRound;
-
-/// What only Quorate's own crates need. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        chain::chain,
-        divisible::{anchor, are_divisible, gatherer, has_anchor, runs_in_parts},
-        glance::{Sight, Sights, glance, is_glance},
-        loans::{Division, JoinError, divide, divide_joint, undivided},
-        long_replies::may_have_long_reply,
-        shards::replicated::KvMachine,
-        waiters::Notice,
-    };
-    pub use quorate_redis::internal::{
-        Attachment, EventClasses, Mark, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting,
-        take_reads, waiters,
-    };
-    pub use quorate_redis::internal::{Probing, Progress};
-}

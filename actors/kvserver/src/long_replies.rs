@@ -1,7 +1,5 @@
 //! Limits the long replies that sessions keep. Each one takes memory, and is in every checkpoint and every move.
 
-mod level_5;
-
 use quorate_protocol::FeatureLevel;
 use quorate_rsm::{Caller, Scopes};
 
@@ -41,8 +39,8 @@ pub(crate) fn note(
     if bytes > MEDIUM_BYTES_MAX {
         scopes.drop_acknowledged(caller.client_id, &Reply::Error(KvError::AnswerNotKept));
     }
-    if storage.is_on_disk() && level < FeatureLevel::REPLY_BUDGET {
-        level_5::bound(scopes, caller, reply, (storage, table));
+    if storage.is_on_disk() && !level.rules().bounds_replies() {
+        crate::legacy::long_replies::bound(scopes, caller, reply, (storage, table));
     }
     if bytes > SHORT_BYTES_MAX
         && let Some(key) = op.keys().next()

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use derive_more::Display;
 use quorate_protocol::{FeatureLevel, GroupId};
 use quorate_rsm::ASKS_SIZE;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{Copies, Envelope, VALUE_BYTES_MAX, Value, Version, Versioned, View, backup::Capture};
 
 /// The result of an applied operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Reply {
     /// The value, or `None` if the key is (or was) absent. This variant and the next six are
     /// [`legacy`](crate::translated) replies.
@@ -58,28 +59,44 @@ pub enum Reply {
     Unsettled(Vec<Envelope>),
     /// The sizes of the shards. They stay on this node.
     #[serde(skip)]
-    Holdings(crate::Holdings),
+    Holdings(Box<crate::Holdings>),
+    /// A long read, or a large operation on several groups, is still under way. The long read's reply follows as the only
+    /// element of a [`Reply::Each`].
+    #[serde(skip)]
+    UnderWay,
+    /// The bytes that an operation would copy, for a client that has set [`ASKS_SIZE`]. The operation had no effect.
+    #[serde(skip)]
+    Size(u32),
+}
+
+/// The last two variants are encoded as counts that no store reaches.
+impl Serialize for Reply {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let count = match self {
+            Reply::UnderWay => u64::MAX,
+            Reply::Size(bytes) => ASKS_SIZE | u64::from(*bytes),
+            reply => return Reply::serialize(reply, serializer),
+        };
+        Reply::serialize(&Reply::Count(count), serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Reply {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(match Reply::deserialize(deserializer)? {
+            Reply::Count(u64::MAX) => Reply::UnderWay,
+            Reply::Count(count) if let Ok(bytes) = (count ^ ASKS_SIZE).try_into() => {
+                Reply::Size(bytes)
+            }
+            reply => reply,
+        })
+    }
 }
 
 // A transaction has a reply for each command, and every replica copies them all.
 const _: () = assert!(size_of::<Reply>() <= 64, "box the large variant");
 
 impl Reply {
-    /// Says that a long read, or a large operation on several groups, is still under way. The long read's reply follows as the
-    /// only element of a [`Reply::Each`]. Requires feature level 5.
-    pub const SCANNING: Reply = Reply::Count(u64::MAX);
-
-    /// Tells a client that has set [`ASKS_SIZE`] the bytes that its operation would copy. The operation had no effect.
-    pub fn size_notice(bytes: u32) -> Reply {
-        Reply::Count(ASKS_SIZE | u64::from(bytes))
-    }
-
-    /// The bytes of a [`Reply::size_notice`].
-    pub fn noticed_size(&self) -> Option<u32> {
-        let Reply::Count(count) = self else { return None };
-        (count ^ ASKS_SIZE).try_into().ok()
-    }
-
     /// Splits the reply to a [read of hash slots](crate::Op::reads_slots) into its result and the epoch of the families.
     pub fn without_epoch(self) -> (Reply, u64) {
         match self {
@@ -132,7 +149,7 @@ pub enum KvError {
     /// The stored value is not a decimal integer of 64 bits.
     #[display("the value is not an integer")]
     NotAnInteger,
-    /// The key holds no string. Needs feature level 1.
+    /// The key holds no string.
     #[display("the key holds no string")]
     WrongType,
     /// The sum does not fit 64 bits.
@@ -141,11 +158,10 @@ pub enum KvError {
     /// The value would become longer than [`VALUE_BYTES_MAX`].
     #[display("the value would exceed {VALUE_BYTES_MAX} bytes")]
     TooLong,
-    /// The store exceeds its memory limit and cannot evict any key. Requires feature level 1.
+    /// The store exceeds its memory limit and cannot evict any key.
     #[display("the store holds more than maxmemory")]
     OutOfMemory,
-    /// The keys span shards, and not all groups have the feature level [`Op::LOANS`](crate::Op::LOANS). A change of
-    /// functions, users or settings needs [`FeatureLevel::ONE_STORE`].
+    /// The operation concerns several shards, and the groups have yet to tell each other that they can run it. A clerk waits.
     #[display("the keys are of several shards")]
     CrossShard,
     /// The group has a lower feature level than the operation needs: not all its members support it yet.
@@ -170,10 +186,10 @@ pub enum KvError {
         /// The group's latest adopted configuration.
         number: u64,
     },
-    /// The operation did not get its keys in time. Requires [`Op::LOANS`](crate::Op::LOANS).
+    /// The operation did not get its keys in time.
     #[display("the keys were not available in time")]
     Unavailable,
-    /// The operation would move more between groups than fits one message. Requires [`Op::LOANS`](crate::Op::LOANS).
+    /// The operation would move more between groups than fits one message.
     #[display("too much data is in other groups")]
     TooMuchToBorrow,
 }

@@ -5,7 +5,6 @@
 //! operation in flight at a time, so one reply is cached per client.
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
-use quorate_redis::CORRECTIONS;
 use quorate_rsm::{Scopes, Verdict};
 use sha2::{Digest, Sha256};
 
@@ -63,7 +62,7 @@ pub(crate) fn record(
         reply => reply.clone(),
     };
     // The limit applies to the payload. Lower feature levels also count the header.
-    let head = if store.level() >= CORRECTIONS { Value::HEAD_BYTES } else { 0 };
+    let head = if store.rules().has_corrections() { Value::HEAD_BYTES } else { 0 };
     let kept = match kept.weight() > KEPT_ANSWER_BYTES_MAX + head {
         true => Reply::Error(KvError::AnswerNotKept),
         false => kept,

@@ -1,13 +1,14 @@
 //! The operations of the key/value state machine.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use quorate_protocol::{FeatureLevel, families::Families};
 use serde::Deserialize;
 
 use crate::{
-    Form, HASH_SLOT_COUNT, HashSlot, Key, Need, OPERATION_BYTES_MAX, RedisCall, Version, Watched,
-    commands,
-    encoding::{self, Written},
+    Form, HASH_SLOT_COUNT, HashSlot, Key, Need, OPERATION_BYTES_MAX, RedisCall, Watched, commands,
+    encoding::Written,
 };
 
 /// One operation on the store. Each is atomic, whatever the number of its keys.
@@ -17,16 +18,30 @@ pub enum Op {
     /// A command from [`commands`](crate::commands). Returns [`Reply::Redis`](crate::Reply::Redis).
     Redis(RedisCall),
     /// Executes several operations atomically, including reads. A failed operation has no effect
-    /// and does not roll back the others. Requires [`Op::ATOMIC`]. Returns [`Reply::Each`](crate::Reply::Each), or
+    /// and does not roll back the others. Returns [`Reply::Each`](crate::Reply::Each), or
     /// [`Reply::NotStored`](crate::Reply::NotStored) if a condition fails.
     Atomic {
         /// Keys that must be unchanged.
         conditions: Vec<Watched>,
-        /// The operations, in order. They must not be `Atomic` themselves, except in [`Op::bundle`] and in a chain.
+        /// The operations, in order. Each is a single command.
         ops: Vec<Op>,
     },
-    /// Executes an operation once, even if the client retries through another node. Requires
-    /// [`Op::ONCE`]. A retry gets the original reply.
+    /// A transaction that a clerk has made of a pipeline's commands, only to save rounds. A group may refuse it for its size.
+    Bundle {
+        /// Its anchor, if it has one.
+        conditions: Vec<Watched>,
+        /// The commands, in order.
+        ops: Vec<Op>,
+    },
+    /// Commands that take one round together, and end early where one would have to wait: see [`chain`](fn@crate::chain).
+    Chain {
+        /// The commands, in order.
+        ops: Vec<Op>,
+        /// Which of them form transactions.
+        transactions: Vec<Range<usize>>,
+    },
+    /// Executes an operation once, even if the client retries through another node.
+    /// A retry gets the original reply.
     Once {
         /// The client, see [`client_id`](crate::client_id).
         client_id: u64,
@@ -36,8 +51,8 @@ pub enum Op {
         /// The operation: a write that is not `Once` itself.
         op: Box<Op>,
     },
-    /// Reads copies of keys, so that a clerk can execute a read of several groups. Requires
-    /// [`Op::LOANS`]. Returns [`Reply::Copies`](crate::Reply::Copies).
+    /// Reads copies of keys, so that a clerk can execute a read of several groups.
+    /// Returns [`Reply::Copies`](crate::Reply::Copies).
     Fetch {
         /// A read that names the keys.
         call: RedisCall,
@@ -47,13 +62,6 @@ pub enum Op {
 }
 
 impl Op {
-    /// The feature level that [`Op::Atomic`] needs.
-    pub const ATOMIC: FeatureLevel = FeatureLevel(1);
-    /// The feature level that [`Op::Once`] needs.
-    pub const ONCE: FeatureLevel = FeatureLevel(1);
-    /// The feature level that all groups need for operations on keys of several shards.
-    pub const LOANS: FeatureLevel = FeatureLevel(3);
-
     /// Creates a command without a timestamp.
     pub fn command(args: impl IntoIterator<Item = impl Into<Bytes>>) -> Op {
         Op::Redis(RedisCall::new(args.into_iter().map(Into::into).collect()))
@@ -67,46 +75,26 @@ impl Op {
 
     /// The feature level that a group must have for this.
     pub fn feature_level(&self) -> FeatureLevel {
-        match self {
-            Op::Redis(call) => encoding::feature_level(call),
-            Op::Fetch { .. } => Op::LOANS,
-            Op::Once { op, .. } => Op::ONCE.max(op.feature_level()),
-            Op::Atomic { ops, .. } if crate::chain::has_transaction(ops) => ops
-                .iter()
-                .map(Op::feature_level)
-                .fold(FeatureLevel::CHAINED_WATCH, FeatureLevel::max),
-            Op::Atomic { ops, .. } => {
-                ops.iter().map(Op::feature_level).fold(Op::ATOMIC, FeatureLevel::max)
-            }
-        }
+        let commands = self.calls().filter_map(RedisCall::command);
+        commands.map(|command| command.level).max().unwrap_or_default()
     }
 
-    /// Selects the log encoding for a group at `level`.
-    pub(crate) fn enter_log(&mut self, level: FeatureLevel) {
-        match self {
-            Op::Redis(call) => encoding::enter_log(call, level),
-            Op::Fetch { .. } => {}
-            Op::Once { op, .. } => op.enter_log(level),
-            Op::Atomic { conditions, ops } => {
-                for Watched { version, .. } in conditions {
-                    // Older versions can only check that a key is absent now.
-                    if level < FeatureLevel::ONE_STORE && version.as_absent_since().is_some() {
-                        *version = Version(0);
-                    }
-                }
-                ops.iter_mut().for_each(|op| op.enter_log(level))
+    /// Has the commands encoded by number, however they have arrived.
+    pub(crate) fn enter_log(&mut self) {
+        self.change_calls(&mut |call| {
+            if call.form == Form::Named && call.whole().is_some() {
+                call.form = Form::Numbered;
             }
-        }
+        });
     }
 
     /// Adds a timestamp to legacy commands, which arrive without one.
     pub(crate) fn stamp(&mut self, unix_us: u64) {
-        match self {
-            Op::Redis(call) if call.form == Form::Old => call.unix_us = unix_us,
-            Op::Redis(_) | Op::Fetch { .. } => {}
-            Op::Once { op, .. } => op.stamp(unix_us),
-            Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.stamp(unix_us)),
-        }
+        self.change_calls(&mut |call| {
+            if call.form == Form::Old {
+                call.unix_us = unix_us;
+            }
+        });
     }
 
     /// Calls `change` for the command, or for those of a transaction.
@@ -115,14 +103,17 @@ impl Op {
             Op::Redis(call) => change(call),
             Op::Fetch { .. } => {}
             Op::Once { op, .. } => op.change_calls(change),
-            Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.change_calls(change)),
+            Op::Atomic { ops, .. } | Op::Bundle { ops, .. } | Op::Chain { ops, .. } => {
+                ops.iter_mut().for_each(|op| op.change_calls(change))
+            }
         }
     }
 
     /// Returns the conditions and operations of an atomic operation, or else the operation itself.
     fn parts(&self) -> (&[Watched], &[Op]) {
         match self {
-            Op::Atomic { conditions, ops } => (conditions, ops),
+            Op::Atomic { conditions, ops } | Op::Bundle { conditions, ops } => (conditions, ops),
+            Op::Chain { ops, .. } => (&[], ops),
             Op::Once { op, .. } => op.parts(),
             op => (&[], std::slice::from_ref(op)),
         }
@@ -138,7 +129,7 @@ impl Op {
         match self {
             Op::Redis(call) | Op::Fetch { call, .. } => Some(call),
             Op::Once { op, .. } => op.call(),
-            Op::Atomic { .. } => None,
+            Op::Atomic { .. } | Op::Bundle { .. } | Op::Chain { .. } => None,
         }
     }
 
@@ -261,11 +252,6 @@ impl Op {
         self.call()?.only_key()
     }
 
-    /// Whether a command names no key, and so may access many or all keys.
-    pub fn is_about_many(&self) -> bool {
-        self.calls().any(|call| call.keys().next().is_none())
-    }
-
     /// Whether a sessionless clerk may send this operation. Reads and versioned puts are safe to
     /// retry, because versions are never reused.
     pub fn is_sessionless(&self) -> bool {
@@ -277,6 +263,8 @@ impl Op {
         match self {
             Op::Redis(call) => call.command().map_or("unknown", |command| command.name),
             Op::Atomic { .. } => "atomic",
+            Op::Bundle { .. } => "bundle",
+            Op::Chain { .. } => "chain",
             Op::Fetch { .. } => "fetch",
             Op::Once { op, .. } => op.kind(),
         }

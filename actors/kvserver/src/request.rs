@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use quorate_protocol::{NodeId, Protocol};
+use quorate_protocol::NodeId;
 use quorate_rsm::{Answers, Outbox, Outcome, Request};
 use serde::{Deserialize, Serialize};
 
-use crate::{Envelope, KvError, LoanMessage, Op, Peer, Reply};
+use crate::{Envelope, LoanMessage, Op, Peer, Reply};
 
 /// A message to the kvserver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,14 +72,6 @@ impl From<Outbox<Vec<Envelope>>> for Message {
     }
 }
 
-/// For a released program that hosts a [`Machine`](crate::Machine) itself.
-impl From<Outbox> for Message {
-    fn from(Outbox { messages, is_leader }: Outbox) -> Message {
-        let messages = messages.and_then(|it| it.downcast::<Vec<Envelope>>().ok()).map(|it| *it);
-        Outbox { messages, is_leader }.into()
-    }
-}
-
 quorate_runtime::kinds!(Message {
     Serve,
     ServeSessionless,
@@ -93,26 +85,6 @@ quorate_runtime::kinds!(Message {
 impl quorate_runtime::WireMessage for Message {
     fn class(&self) -> quorate_runtime::Class {
         quorate_runtime::Class::Request
-    }
-
-    fn protocol(&self) -> Protocol {
-        let of = |op: &Op| match op {
-            Op::Fetch { .. } => Protocol::LOANS,
-            op if op.feature_level().is_first() => Protocol::OLDEST,
-            _ => Protocol(7),
-        };
-        let newest = match self {
-            Message::Serve { requests, .. } => {
-                requests.iter().map(|(_, request)| of(&request.command)).max()
-            }
-            Message::Loans { messages, .. } => {
-                let is_new = messages.iter().any(|message| message.feature_level() > Op::LOANS);
-                Some(if is_new { Protocol::ONE_STORE } else { Protocol::LOANS })
-            }
-            // Reads and versioned Puts, which all versions support.
-            _ => None,
-        };
-        newest.unwrap_or(Protocol::OLDEST)
     }
 }
 
@@ -164,17 +136,4 @@ pub struct Served {
     /// Outcomes by transmission number. A rejection applies only to that transmission, not to other
     /// attempts.
     pub answers: Vec<(u64, Outcome<Reply>)>,
-}
-
-impl Served {
-    /// The first protocol that can carry these answers.
-    pub fn protocol(&self) -> Protocol {
-        let is_new = |(_, outcome): &(u64, Outcome<Reply>)| {
-            matches!(
-                outcome,
-                Outcome::Done(Reply::Error(KvError::Unavailable | KvError::TooMuchToBorrow))
-            )
-        };
-        if self.answers.iter().any(is_new) { Protocol::LOANS } else { Protocol::OLDEST }
-    }
 }

@@ -1,4 +1,4 @@
-//! The scripts whose texts are in a group's log, so that later calls need only their digests. Requires feature level 7.
+//! The scripts whose texts are in a group's log, so that later calls need only their digests.
 //!
 //! The proposing replica abbreviates a call, and each replica expands it before anything else sees it. The texts are replicated
 //! state, so a checkpoint and the log after it need nothing from outside.

@@ -68,7 +68,7 @@ impl SessionlessOps {
         let mut served: BTreeMap<(NodeId, u64), Answers<Reply>> = BTreeMap::new();
         for (own, answer) in answers {
             let asker = match &answer {
-                quorate_rsm::Outcome::Done(reply) if *reply == Reply::SCANNING => {
+                quorate_rsm::Outcome::Done(reply) if *reply == Reply::UnderWay => {
                     self.pending.get(&own).copied()
                 }
                 _ => self.pending.remove(&own),

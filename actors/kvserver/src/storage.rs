@@ -13,7 +13,7 @@ use crate::{OPERATION_BYTES_MAX, shards::Command};
 /// A node, whether it keeps values on disk, and its limit for loans.
 type Setting = (NodeId, bool, Option<u64>);
 
-/// What the nodes have announced. Requires feature level 5.
+/// What the nodes have announced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored")]
 pub(crate) struct Storage {

@@ -10,8 +10,8 @@ use quorate_protocol::{
 use quorate_redis::{Address, Borrowed, Copier, Store as Redis};
 
 use crate::{
-    Copies, DecodeError, Form, KvError, Need, Op, RedisCall, Reply, Snapshot, Value, Version,
-    Versioned, commands, encoding, transaction,
+    Copies, DecodeError, Form, KvError, Need, Op, RedisCall, Reply, Value, Version, commands,
+    legacy::replies, transaction,
 };
 
 /// The result of an operation that was executed tentatively.
@@ -60,7 +60,7 @@ impl Store {
         };
         let answer = commands::query(self, call, time_ms);
         let reply = match call.form {
-            Form::Old => encoding::reply(call, answer, (Version(0), Version(0))),
+            Form::Old => replies::reply(call, answer, (Version(0), Version(0))),
             _ => Reply::Redis(answer),
         };
         with_epoch(self, op, reply)
@@ -88,39 +88,6 @@ impl Store {
     }
 }
 
-/// A path such as `Store::len` does not follow [`Deref`], and released programs may have one.
-impl Store {
-    /// See [`quorate_redis::Store::set_level`].
-    pub fn set_level(&mut self, level: FeatureLevel) {
-        self.0.set_level(level);
-    }
-
-    /// See [`quorate_redis::Store::snapshot`].
-    pub fn snapshot(&self) -> Snapshot {
-        self.0.snapshot()
-    }
-
-    /// See [`quorate_redis::Store::get`].
-    pub fn get(&self, key: &[u8]) -> Option<Versioned> {
-        self.0.get(key)
-    }
-
-    /// See [`quorate_redis::Store::len`].
-    pub fn len(&self) -> u64 {
-        self.0.len()
-    }
-
-    /// See [`quorate_redis::Store::is_empty`].
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// See [`quorate_redis::Store::bytes`].
-    pub fn bytes(&self) -> u64 {
-        self.0.bytes()
-    }
-}
-
 /// See [`Op::reads_slots`].
 fn with_epoch(store: &Redis, op: &Op, reply: Reply) -> Reply {
     match store.families().epoch() {
@@ -144,15 +111,15 @@ fn apply(store: &mut Redis, op: &Op) -> Reply {
         }
         // The machine handles deduplication.
         Op::Once { op, .. } => apply(store, op),
-        Op::Atomic { conditions, ops } => {
-            if let Some(ops) = crate::chain::commands_of(op, store.level()) {
-                // A command that runs at its key in another group leaves the version of the copy as it is.
-                let sees_versions = !store.records_access();
-                let data_bytes_max = store.data_bytes_max();
-                return Reply::Each(crate::chain::apply(ops, sees_versions, |op| {
-                    (store.data_bytes() <= data_bytes_max).then(|| apply_at_once(store, op))
-                }));
-            }
+        Op::Chain { ops, transactions } => {
+            // A command that runs at its key in another group leaves the version of the copy as it is.
+            let sees_versions = !store.records_access();
+            let data_bytes_max = store.data_bytes_max();
+            Reply::Each(crate::chain::apply((ops, transactions), sees_versions, |op| {
+                (store.data_bytes() <= data_bytes_max).then(|| apply_at_once(store, op))
+            }))
+        }
+        Op::Atomic { conditions, ops } | Op::Bundle { conditions, ops } => {
             match conditions.iter().all(|watched| store.is_unchanged(watched)) {
                 true if is_planted(Bug::TransactionCutShort) => {
                     let ops = &ops[..ops.len().saturating_sub(1)];
@@ -188,7 +155,7 @@ fn apply_call(
     // Only conditional writes and GETDEL need the previous version.
     let before = if call.args.len() == 3 { Version(0) } else { version(store) };
     let answer = apply(store, call);
-    encoding::reply(call, answer, (before, version(store)))
+    replies::reply(call, answer, (before, version(store)))
 }
 
 fn fetch(store: &Redis, call: &RedisCall, need: Need, time_ms: u64) -> Reply {

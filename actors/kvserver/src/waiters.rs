@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A gateway has one roster in each group where it has waiters, and renews that. A roster ends when that stops, or when a parcel
-//! is not taken in time. Its parcels are then put back. All this requires feature level 9.
+//! is not taken in time. Its parcels are then put back.
 //!
 //! # Invariants
 //! WAITERS-1. After each command, no waiter is ready whose keys are free, unless a client has rewound its consumer
@@ -29,9 +29,9 @@ use std::{
 use bytes::Bytes;
 use quorate_protocol::{
     GroupId,
-    internal::{Flaw, has_flaw},
+    planted_bugs::{Bug, is_planted},
 };
-use quorate_redis::internal::{Owner, RosterId, Ticket, Waiting, hash, waiters};
+use quorate_redis::{Owner, RosterId, Ticket, Waiting, hash, waiters};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -213,8 +213,11 @@ impl Waiters {
     ) -> Reply {
         match request {
             Waiting::Take(ticket, _) if self.is_served(&ticket) => {
-                let kept =
-                    self.rosters.get(&ticket.owner).filter(|_| has_flaw(Flaw::ParcelKept)).cloned();
+                let kept = self
+                    .rosters
+                    .get(&ticket.owner)
+                    .filter(|_| is_planted(Bug::ParcelKept))
+                    .cloned();
                 let parcel = self.take_parcel(&ticket);
                 debug_assert!(!self.is_served(&ticket), "WAITERS-2: a taken parcel stays");
                 self.rosters.extend(kept.map(|roster| (ticket.owner, roster)));
@@ -356,7 +359,7 @@ impl Waiters {
         for owner in Vec::from_iter(due.map(|(owner, _)| *owner)) {
             self.dismiss(|ticket, _| ticket.owner == owner);
             let parcels = self.rosters.remove(&owner).into_iter().flat_map(|roster| roster.parcels);
-            self.returned.extend(parcels.filter(|_| !has_flaw(Flaw::ParcelDropped)));
+            self.returned.extend(parcels.filter(|_| !is_planted(Bug::ParcelDropped)));
             self.next_number();
         }
     }

@@ -3,9 +3,7 @@
 use std::path::PathBuf;
 
 use quorate_persistence::{FileEvent, FilesMessage, Room, Writer};
-use quorate_protocol::{
-    Change, Configuration, FeatureLevel, GroupId, Name, NodeId, Out, Protocol, log::Request,
-};
+use quorate_protocol::{Configuration, FeatureLevel, GroupId, Name, NodeId, Out, log::Request};
 use quorate_runtime::{Directory, Effects, Mailbox, PlainActor, PlainCore, Sender};
 
 use crate::{
@@ -70,20 +68,6 @@ impl quorate_runtime::WireMessage for Message {
 
     fn is_urgent(&self) -> bool {
         true
-    }
-
-    fn protocol(&self) -> Protocol {
-        match self {
-            Message::Supports { .. } | Message::AskSupport { .. } => Protocol(7),
-            Message::Members { configuration } if configuration.division.is_some() => {
-                Protocol::GROWTH
-            }
-            Message::ChangeRequest { change: Change::Divide(_) } => Protocol::GROWTH,
-            Message::ChangeRequest {
-                change: Change::Learn(_) | Change::Promote { .. } | Change::RemoveIf { .. },
-            } => Protocol::ONE_STORE,
-            _ => Protocol::OLDEST,
-        }
     }
 }
 

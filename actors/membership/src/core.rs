@@ -162,11 +162,6 @@ impl<R: Clone, O> MembershipCore<R, O> {
         membership
     }
 
-    /// Raises the group to this level without asking its members. All nodes supported it when the group was made.
-    pub fn at_least(self, level: FeatureLevel) -> Self {
-        MembershipCore { levels: self.levels.at_least(level), ..self }
-    }
-
     /// Lets the placement actor manage the group's learners and feature level, as
     /// [`Inbound::Placed`] does.
     pub fn placed(mut self) -> Self {
@@ -236,12 +231,8 @@ impl<R: Clone, O> MembershipCore<R, O> {
         if self.is_placed || !self.configuration.awaits_promotion(learner) {
             return;
         }
-        if self.levels.has_learners() {
-            let change = Change::Promote { learner, replaced: None };
-            out.send(Outbound::Peers(self.other_members(), Inbound::ChangeRequest { change }));
-        } else {
-            self.ask_level(out);
-        }
+        let change = Change::Promote { learner, replaced: None };
+        out.send(Outbound::Peers(self.other_members(), Inbound::ChangeRequest { change }));
     }
 
     fn on_join_request(
@@ -261,7 +252,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
             let member = Member { node: from.in_generation(generation), incarnation };
             let change = match self.configuration.member_at(from) {
                 // MEMBERSHIP-7.
-                _ if !has_voter && self.levels.has_learners() => Some(Change::Learn(member)),
+                _ if !has_voter => Some(Change::Learn(member)),
                 Some(_) => Some(Change::Replace(member)),
                 // MEMBERSHIP-4.
                 None => self.configuration.is_expected(from).then_some(Change::Add(member)),

@@ -2,11 +2,9 @@
 //!
 //! Until then, nodes report their supported level once a second. When all report a higher level, the first node asks them
 //! again, and counts only replies from the processes that sent those reports. This proves that all nodes ran the newer
-//! version at one moment, even if a report from before a downgrade arrives late. Older versions do not know these
-//! messages, and get none.
+//! version at one moment, even if a report from before a downgrade arrives late.
 //!
-//! The placement actor may move a group to any node. From [`FeatureLevel::GROWTH`] on, such a group
-//! therefore follows the level that the whole cluster supports.
+//! The placement actor may move a group to any node. Such a group therefore follows the level that the whole cluster supports.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -65,7 +63,7 @@ impl Levels {
         Levels {
             me,
             supports,
-            least: FeatureLevel::FIRST,
+            least: FeatureLevel::OLDEST,
             most: supports,
             level: FeatureLevel::FIRST,
             supported: BTreeMap::new(),
@@ -73,19 +71,10 @@ impl Levels {
         }
     }
 
-    pub(crate) fn at_least(self, least: FeatureLevel) -> Self {
-        Levels { least, ..self }
-    }
-
     /// Sets the target to `level`, which all nodes of the cluster support.
     pub(crate) fn follow_cluster(&mut self, level: FeatureLevel) {
         self.least = self.least.max(level.min(self.supports));
-        self.most = self.most.min(FeatureLevel::GROWTH);
-    }
-
-    /// Whether new members are learners first.
-    pub(crate) fn has_learners(&self) -> bool {
-        self.level.max(self.least) >= FeatureLevel::ONE_STORE
+        self.most = self.most.min(FeatureLevel::OLDEST);
     }
 
     pub(crate) fn on_group_level(&mut self, level: FeatureLevel) {
@@ -153,7 +142,7 @@ impl Levels {
         if !self.raises(others) {
             return self.least;
         }
-        // A silent member may run a version without feature levels.
+        // A silent member may run the last release.
         let silent = match is_planted(Bug::SupportAssumed) {
             true => self.supports,
             false => FeatureLevel::FIRST,

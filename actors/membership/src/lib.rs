@@ -51,8 +51,8 @@
 //! MEMBERSHIP-6. The feature level of the group is raised only to a level that every member has reported as supported
 //!     within the last few seconds: see `feature_level.rs`. A group that is created in a running cluster starts at the
 //!     level that its creation requires. Held by `feature_level_rises_only_when_all_members_support_it_at_once`.
-//! MEMBERSHIP-7. From feature level 5, an added member is a learner until it has the group's state. Held by
-//!     `added_member_begins_as_a_learner_from_level_5`.
+//! MEMBERSHIP-7. An added member is a learner until it has the group's state. Held by
+//!     `added_member_begins_as_a_learner`.
 //!
 //! When one of three members loses its disk, the other two may never be up at the same time. The
 //! newcomer then relays the state of one to the other, which can continue with it: see
@@ -67,7 +67,6 @@
 #[cfg(feature = "actor")]
 mod actor;
 pub mod core;
-mod deprecated;
 mod disk_space;
 mod feature_level;
 mod join_requests;

@@ -1,7 +1,7 @@
 //! The messages of the membership actor. Plain data.
 
 use derive_more::Display;
-use quorate_protocol::internal::labelled;
+use quorate_protocol::labelled;
 use quorate_protocol::{Change, Configuration, FeatureLevel, Incarnation, NodeId, log::Testimony};
 use serde::{Deserialize, Serialize};
 

@@ -282,7 +282,7 @@ fn expected_machine_is_admitted_when_it_asks_to_join() {
     };
     let mut one = knowing(1, &expecting);
     let outbound = receive(&mut one, 4, join_request(7));
-    let add = Request::Reconfigure(Change::Add(member(4, 7)));
+    let add = Request::Reconfigure(Change::Learn(member(4, 7)));
     assert!(
         matches!(&outbound[..], [Outbound::Engine(_, request), Outbound::Peers(..)] if *request == add),
         "{outbound:?}"
@@ -307,7 +307,7 @@ fn expected_machine_is_admitted_when_it_asks_to_join() {
 }
 
 #[test]
-fn added_member_begins_as_a_learner_from_level_5() {
+fn added_member_begins_as_a_learner() {
     let mut one = knowing(1, &formed().after(&join(7)).unwrap());
     receive(&mut one, 1, Message::Level(FeatureLevel(5)));
     let request = Message::JoinRequest { incarnation: Incarnation(7), wants: Some(0) };
@@ -726,56 +726,56 @@ fn supports(level: u32, life: u64, question: u64) -> Message {
 
 #[test]
 fn feature_level_rises_only_when_all_members_support_it_at_once() {
-    let mut one = supporting(1, 3);
-    assert_eq!(turn(&mut one), (Some(0), None), "nobody has said so");
+    let mut one = supporting(1, 16);
+    assert_eq!(turn(&mut one), (Some(13), None), "nobody has said so");
     assert_eq!(
-        raised(&receive(&mut one, 2, supports(3, 20, 0))),
+        raised(&receive(&mut one, 2, supports(16, 20, 0))),
         (None, None),
-        "n3 may know no levels"
+        "n3 has not said so"
     );
-    let (_, question) = raised(&receive(&mut one, 3, supports(2, 30, 0)));
+    let (_, question) = raised(&receive(&mut one, 3, supports(15, 30, 0)));
     let (others, question) = question.expect("all have said so");
     assert_eq!(others, [NodeId(2), NodeId(3)]);
     assert_eq!(
-        raised(&receive(&mut one, 2, supports(3, 20, question))).0,
-        Some(0),
+        raised(&receive(&mut one, 2, supports(16, 20, question))).0,
+        Some(13),
         "n3 is missing"
     );
-    assert_eq!(raised(&receive(&mut one, 3, supports(2, 30, question))).0, Some(2));
+    assert_eq!(raised(&receive(&mut one, 3, supports(15, 30, question))).0, Some(15));
     let (raise, again) = turn(&mut one);
-    assert_eq!(raise, Some(0), "answers to former questions are void");
+    assert_eq!(raise, Some(13), "answers to former questions are void");
     assert_eq!(again, Some((others, question + 1)));
-    receive(&mut one, 1, Message::Level(FeatureLevel(3)));
+    receive(&mut one, 1, Message::Level(FeatureLevel(16)));
     assert_eq!(turn(&mut one), (None, None), "there is nothing to be raised");
 }
 
 /// A report from before the downgrade may arrive late over a slow link.
 #[test]
 fn downgraded_node_does_not_count_toward_a_higher_feature_level() {
-    let mut one = supporting(1, 1);
-    receive(&mut one, 2, supports(1, 20, 0));
-    let (_, question) = raised(&receive(&mut one, 3, supports(1, 30, 0)));
+    let mut one = supporting(1, 14);
+    receive(&mut one, 2, supports(14, 20, 0));
+    let (_, question) = raised(&receive(&mut one, 3, supports(14, 30, 0)));
     let (_, question) = question.expect("all have said so");
     // The older version does not reply.
-    assert_eq!(raised(&receive(&mut one, 2, supports(1, 20, question))).0, Some(0));
-    assert_eq!(raised(&receive(&mut one, 3, supports(1, 30, 0))).0, None, "it says nothing new");
+    assert_eq!(raised(&receive(&mut one, 2, supports(14, 20, question))).0, Some(13));
+    assert_eq!(raised(&receive(&mut one, 3, supports(14, 30, 0))).0, None, "it says nothing new");
     // After another upgrade, the reply comes from a different process than the earlier report.
-    let (raise, anew) = raised(&receive(&mut one, 3, supports(1, 31, question)));
+    let (raise, anew) = raised(&receive(&mut one, 3, supports(14, 31, question)));
     assert_eq!((raise, anew.map(|(_, question)| question)), (None, Some(question + 1)));
 }
 
 #[test]
 fn one_member_polls_for_feature_level_support_and_the_others_reply() {
-    let mut two = supporting(2, 1);
+    let mut two = supporting(2, 14);
     for node in [1, 3] {
-        let outbound = receive(&mut two, node, supports(1, 7, 0));
-        let expected = Outbound::Peers(vec![NodeId(node)], supports(1, RUN_ID, 0));
+        let outbound = receive(&mut two, node, supports(14, 7, 0));
+        let expected = Outbound::Peers(vec![NodeId(node)], supports(14, RUN_ID, 0));
         assert_eq!(format!("{outbound:?}"), format!("{:?}", [expected]), "once, and n1 asks");
-        assert!(receive(&mut two, node, supports(1, 7, 0)).is_empty(), "once");
+        assert!(receive(&mut two, node, supports(14, 7, 0)).is_empty(), "once");
     }
-    assert_eq!(turn(&mut two), (Some(0), None), "n1 does");
+    assert_eq!(turn(&mut two), (Some(13), None), "n1 does");
     let outbound = receive(&mut two, 1, Message::AskSupport { question: 9 });
-    let answer = Outbound::Peers(vec![NodeId(1)], supports(1, RUN_ID, 9));
+    let answer = Outbound::Peers(vec![NodeId(1)], supports(14, RUN_ID, 9));
     assert_eq!(format!("{outbound:?}"), format!("{:?}", [answer]));
 }
 

@@ -60,7 +60,7 @@ impl Migrator {
         if configuration.number == self.known() + 1 {
             let has_nothing = self.view.serving == 0 && self.view.moving.is_empty();
             let gets_nothing = !configuration.owners.contains(&self.config.group);
-            if self.has_growth() && has_nothing && gets_nothing && self.next.is_none() {
+            if has_nothing && gets_nothing && self.next.is_none() {
                 let from = self.skip.as_ref().map_or(self.view.number, |skip| skip.from);
                 self.skip = Some(Skip { from, to: configuration, may_grow: true });
                 out.set_timer(Timer::Skip, SOON, SOON * 2);

@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use quorate_kvserver::{Command, Cursor, KvError, Moving, Phase, Reply, View};
-use quorate_protocol::{Core, FeatureLevel, GroupId, Name, Never, NodeId, Out};
+use quorate_kvserver::{Command, Cursor, Moving, Phase, Reply, View};
+use quorate_protocol::{Core, GroupId, Name, Never, NodeId, Out};
 use quorate_rsm::{Answers, Outcome, StateChanged};
 use quorate_shardmaster::{Configuration, Message as ToMaster, ShardId};
 
@@ -139,8 +139,6 @@ pub(crate) enum Purpose {
     Look,
     /// Reads a chunk for another migrator's pull request.
     Chunk(Pull),
-    /// Gives up a shard that another migrator has requested.
-    GiveUp(Pull),
     /// Begins a round that another migrator has requested.
     Round(Pull),
     /// Adopts the next configuration, or a later one.
@@ -193,8 +191,6 @@ pub struct Migrator {
     pub(crate) deferred: BTreeMap<ShardId, Deferral>,
     /// Requests that wait until lent keys are back and their shard is given up.
     pub(crate) held: BTreeMap<ShardId, Pull>,
-    /// When each group first requested a shard without rounds.
-    pub(crate) without_rounds: BTreeMap<GroupId, Duration>,
     /// The moving shards whose large keys were already logged, with their configuration numbers.
     pub(crate) warned: BTreeSet<(ShardId, u64)>,
     /// Whether the progress timer is set. `marked` is the newest token at its previous expiry.
@@ -231,7 +227,6 @@ impl Migrator {
             shard_bytes_estimate: CHUNK_BYTES.into(),
             deferred: BTreeMap::new(),
             held: BTreeMap::new(),
-            without_rounds: BTreeMap::new(),
             warned: BTreeSet::new(),
             watching: false,
             marked: 0,
@@ -297,11 +292,6 @@ impl Migrator {
             || self.skip.is_some()
     }
 
-    /// Whether the group can receive shards in rounds, and skip configurations.
-    pub(crate) fn has_growth(&self) -> bool {
-        self.view.level >= FeatureLevel::GROWTH
-    }
-
     pub(crate) fn acts(&self) -> bool {
         let first = self.config.nodes.first() == Some(&self.config.me);
         match self.leader {
@@ -343,7 +333,7 @@ impl Migrator {
             // pending.
             if reply.is_none() {
                 match purpose {
-                    Purpose::GiveUp(pull) | Purpose::Round(pull) | Purpose::Chunk(pull) => {
+                    Purpose::Round(pull) | Purpose::Chunk(pull) => {
                         Migrator::answer(&pull, None, out);
                     }
                     // The timer will restart the transfer from the state in the log.
@@ -372,14 +362,9 @@ impl Migrator {
                     }
                 }
                 Purpose::Configure => self.query_view(out),
-                Purpose::GiveUp(pull) => match done {
+                Purpose::Round(pull) => match done {
                     true => self.read_chunk(pull, out),
-                    false => Migrator::answer(&pull, None, out),
-                },
-                Purpose::Round(pull) => match reply {
-                    Some(Reply::Error(KvError::FeatureLevel { .. })) => self.give_up(pull, out),
-                    _ if done => self.read_chunk(pull, out),
-                    _ => self.hold(pull, out),
+                    false => self.hold(pull, out),
                 },
                 Purpose::Chunk(pull) => {
                     let chunk = match reply {
@@ -410,11 +395,6 @@ impl Migrator {
         }
         for transfer in self.transfers.values_mut() {
             transfer.pausing = false;
-        }
-        // The source may be waiting for this group's feature level, and nothing notifies the
-        // migrator when the level rises.
-        if !self.has_growth() {
-            self.query_view(out);
         }
         match self.acts() {
             true => self.start_transfers(out),

@@ -43,8 +43,7 @@
 //!
 //! # Deviations
 //! - The labs poll for configurations and freeze all moving shards at once. Here the shardmaster
-//!   pushes configurations, and a shard is frozen only for the last round of its transfer. If one
-//!   of the two groups is below feature level 4, the transfer has only that round.
+//!   pushes configurations, and a shard is frozen only for the last round of its transfer.
 //! - A group without shards skips the configurations that give it none.
 //! - A group adopts a configuration only after it has received all shards of the previous one. If a
 //!   source group is permanently down, the group waits and serves the shards it has.
@@ -62,7 +61,3 @@ pub use crate::core::{CHUNK_BYTES, Config, Migrator, Outbound, Timer};
 #[cfg(feature = "actor")]
 pub use actor::{MigratorActor, Wiring};
 pub use messages::{Message, TAKES_ROUNDS};
-
-/// The former name of [`CHUNK_BYTES`].
-#[deprecated(note = "use `CHUNK_BYTES`")]
-pub const PIECE_BYTES: u32 = CHUNK_BYTES;

@@ -5,17 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use derive_more::{Display, From};
 use quorate_kvserver::{Cursor, Reply};
-use quorate_protocol::Protocol;
-use quorate_protocol::internal::abridged;
+use quorate_protocol::abridged;
 use quorate_rsm::{Answers, StateChanged};
 use quorate_shardmaster::{Configuration, Notice, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// A flag in the request id: the sender's group can receive a shard in rounds.
-///
-/// This is a flag because a node silently drops unknown messages, so a new message could not
-/// distinguish an older node from an unresponsive one. Older versions never set this bit, but they
-/// echo it.
+/// A flag that every request id has. Without it, a node of release `703eccf6` would not send a shard in rounds.
 pub const TAKES_ROUNDS: u64 = 1 << 63;
 
 /// A message to a migrator.
@@ -96,13 +91,6 @@ impl quorate_protocol::WireMessage for Message {
                 quorate_protocol::Class::Answer
             }
             _ => quorate_protocol::Class::Request,
-        }
-    }
-
-    fn protocol(&self) -> Protocol {
-        match self {
-            Message::Pull { after: Cursor::Round { .. }, .. } => Protocol::GROWTH,
-            _ => Protocol::OLDEST,
         }
     }
 }

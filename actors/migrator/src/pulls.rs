@@ -43,7 +43,7 @@ impl Migrator {
         new.sort_by_key(|(moving, _)| deferred(&moving.shard).times);
         // A shard that may already be unavailable must not wait for the copies of other shards.
         let may_be_unserved = |moving: &Moving, cursor: &Cursor| {
-            self.has_growth() && (*cursor != Cursor::Start || deferred(&moving.shard).was_silent)
+            *cursor != Cursor::Start || deferred(&moving.shard).was_silent
         };
         let free = self.free();
         let new: Vec<(ShardId, Transfer)> = new
@@ -132,7 +132,7 @@ impl Migrator {
 
     /// Requests the next chunk of a shard, unless enough chunks are in flight.
     pub(crate) fn pull(&mut self, shard: ShardId, out: &mut Out<Self>) {
-        let question = (self.last + 1) | if self.has_growth() { TAKES_ROUNDS } else { 0 };
+        let question = (self.last + 1) | TAKES_ROUNDS;
         let bulk = self.transfers.values().filter(|transfer| transfer.is_bulk());
         let bulk: usize = bulk.map(|t| t.submitted + usize::from(t.pending.is_some())).sum();
         let Some(transfer) = self.transfers.get_mut(&shard) else { return };

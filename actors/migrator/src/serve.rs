@@ -1,6 +1,6 @@
 //! Outgoing shards. The new group pulls chunks, and a shard is deleted once it has arrived.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_kvserver::{Command, Moving, Phase};
@@ -9,18 +9,12 @@ use quorate_shardmaster::ShardId;
 
 use crate::{
     core::{Migrator, Outbound, PULLS_MAX, Pull, Purpose},
-    messages::{Message, TAKES_ROUNDS},
+    messages::Message,
 };
-
-/// How long a source group waits for the destination to support rounds. A new group reaches its
-/// feature level shortly after it starts.
-const LEVEL_PATIENCE: Duration = Duration::from_secs(3);
 
 impl Migrator {
     pub(crate) fn on_pull(&mut self, pull: Pull, out: &mut Out<Self>) {
-        let open = |open: &&Purpose| {
-            matches!(open, Purpose::Chunk(_) | Purpose::GiveUp(_) | Purpose::Round(_))
-        };
+        let open = |open: &&Purpose| matches!(open, Purpose::Chunk(_) | Purpose::Round(_));
         if self.open.values().filter(open).count() >= PULLS_MAX {
             return;
         }
@@ -28,12 +22,7 @@ impl Migrator {
             return self.read_chunk(pull, out);
         };
         let (shard, number, round) = (pull.shard, pull.number, pull.after.round());
-        if pull.question & TAKES_ROUNDS == 0 && current == 0 {
-            match self.has_growth() && self.waits_for_level(pull.from.group, out.now) {
-                true => Migrator::answer(&pull, None, out),
-                false => self.give_up(pull, out),
-            }
-        } else if round > current {
+        if round > current {
             // The last round should fit in one chunk.
             let bytes_max = self.config.piece_bytes;
             let command = Command::Round { shard, number, round, bytes_max };
@@ -49,15 +38,6 @@ impl Migrator {
             (moving.shard, moving.number) == (pull.shard, pull.number)
                 && moving.phase == Phase::Leaving
         })
-    }
-
-    fn waits_for_level(&mut self, group: GroupId, now: Duration) -> bool {
-        now < *self.without_rounds.entry(group).or_insert(now) + LEVEL_PATIENCE
-    }
-
-    pub(crate) fn give_up(&mut self, pull: Pull, out: &mut Out<Self>) {
-        let command = Command::GiveUp { shard: pull.shard, number: pull.number };
-        self.submit(Purpose::GiveUp(pull), command, out);
     }
 
     /// Holds a request until the shard's lent keys return. Clients are waiting too, so the chunk is

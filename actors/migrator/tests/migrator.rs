@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Chunk, ChunkExtras, ChunkRound, Command, Cursor, KvError, LargeKey, Load, Moving, Pair, Phase,
-    Reply, Version, View,
+    Chunk, ChunkExtras, ChunkRound, Command, Cursor, LargeKey, Load, Moving, Pair, Phase, Reply,
+    Version, View,
 };
 use quorate_migrator::{Config, Message, Migrator, Outbound, TAKES_ROUNDS, Timer};
 use quorate_protocol::{
@@ -71,7 +71,7 @@ fn nodes(group: GroupId) -> Vec<NodeId> {
 }
 
 fn view(moving: Vec<Moving>) -> View {
-    View { group: US, number: NUMBER, serving: 0, moving, level: FeatureLevel::FIRST }
+    View { group: US, number: NUMBER, serving: 0, moving, level: FeatureLevel::OLDEST }
 }
 
 fn chunk(shard: u16, after: Cursor, next: Option<Cursor>) -> Chunk {
@@ -437,9 +437,9 @@ fn source_stops_serving_a_shard_before_sending_it() {
     let from = migrator_of(THEY, 1);
     let (question, shard, after) = (77, ShardId(2), Cursor::Start);
     let pull = Message::Pull { question, shard, number: NUMBER, after };
-    scene.tell(from, pull.clone());
+    scene.tell(from, pull);
     let submitted = scene.submitted();
-    let [(token, Command::GiveUp { shard: ShardId(2), number: NUMBER })] = submitted[..] else {
+    let [(token, Command::Round { shard: ShardId(2), number: NUMBER, .. })] = submitted[..] else {
         panic!("{submitted:?}")
     };
     assert!(scene.peer_messages().is_empty());
@@ -453,6 +453,7 @@ fn source_stops_serving_a_shard_before_sending_it() {
     };
     assert!(peeks(&mut scene).is_empty(), "not before it is chosen");
     scene.count(token, 1);
+    scene.changes_to(view(vec![going(2, Phase::GivenUp(Load::default()))]));
     let [token] = peeks(&mut scene)[..] else { panic!("now it is read") };
     let bytes = chunk(2, Cursor::Start, None).encode();
     let crc = crc32fast::hash(&bytes);
@@ -465,15 +466,6 @@ fn source_stops_serving_a_shard_before_sending_it() {
         panic!("{peer_messages:?}")
     };
     assert_eq!((chunk.as_ref(), *sum), (Some(&bytes), crc));
-    // The command had no effect, so there is no chunk to send.
-    scene.tell(from, pull);
-    let token = scene.submitted()[0].0;
-    scene.count(token, 0);
-    let peer_messages = scene.peer_messages();
-    assert!(
-        matches!(peer_messages[..], [(_, _, Message::Pulled { piece: None, .. })]),
-        "{peer_messages:?}"
-    );
 }
 
 /// MIGRATOR-2 on the source side.
@@ -655,11 +647,6 @@ fn migrator_retries_requests_that_get_no_reply() {
     );
 }
 
-/// The view of a group that has the feature level for rounds.
-fn grown(moving: Vec<Moving>) -> View {
-    View { level: FeatureLevel::GROWTH, ..view(moving) }
-}
-
 fn in_round(round: u32, within: Cursor) -> Cursor {
     Cursor::Round { round, is_whole: round == 1, within: within.into() }
 }
@@ -700,17 +687,10 @@ impl Scene {
     }
 }
 
-#[test]
-fn only_a_group_with_the_feature_level_requests_copy_rounds() {
-    for (view, bit) in [(view as fn(_) -> _, 0), (grown, TAKES_ROUNDS)] {
-        assert_eq!(Scene::new(view(vec![awaited(1, THEY)])).pulls()[0].2 & TAKES_ROUNDS, bit);
-    }
-}
-
 /// MIGRATOR-5.
 #[test]
 fn next_copy_round_is_requested_once_the_previous_one_is_applied() {
-    let mut scene = Scene::new(grown(vec![awaited(1, THEY)]));
+    let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
     let (question, second) = (scene.pulls()[0].2, in_round(2, Cursor::Start));
     scene.tell(migrator_of(THEY, 1), pulled(question, &copied(1, Cursor::Start, second.clone())));
     assert!(scene.pulls().is_empty());
@@ -723,7 +703,7 @@ fn next_copy_round_is_requested_once_the_previous_one_is_applied() {
 #[test]
 fn shared_chunk_limit_applies_only_to_the_first_round_of_a_shard_copy() {
     let config = Config { transfers: 3, transfer_bytes: u64::MAX, pieces: 4, ..config() };
-    let mut scene = Scene::with(config, grown((0..3).map(|shard| awaited(shard, THEY)).collect()));
+    let mut scene = Scene::with(config, view((0..3).map(|shard| awaited(shard, THEY)).collect()));
     let (mut pulls, mut chunks) = (scene.pulls(), [0; 3]);
     while let Some((.., question, shard, after)) = pulls.pop() {
         chunks[usize::from(shard)] += 1;
@@ -740,43 +720,28 @@ fn shard_ready_for_handover_does_not_wait_for_other_copies() {
         Phase::Awaited { cursor: in_round(3, Cursor::Start), here: Load::default(), total: None };
     let mut all: Vec<Moving> = (0..4).map(|shard| awaited(shard, THEY)).collect();
     all.push(Moving { phase, ..awaited(9, THEY) });
-    let mut scene = Scene::with(Config { transfers: 8, transfer_bytes: 1, ..config() }, grown(all));
+    let mut scene = Scene::with(Config { transfers: 8, transfer_bytes: 1, ..config() }, view(all));
     assert_eq!(scene.pulls().iter().map(|pull| pull.3).collect::<Vec<_>>(), [0, 1, 9]);
 }
 
 #[test]
 fn source_starts_each_copy_round_once_and_waits_for_lent_keys() {
     let leaving = Moving { round: 1, ..going(2, Phase::Leaving) };
-    let mut scene = Scene::new(grown(vec![leaving]));
+    let mut scene = Scene::new(view(vec![leaving]));
     assert!(scene.is_pulled(TAKES_ROUNDS, in_round(1, Cursor::Client(1))).is_empty());
     assert_eq!(scene.chunks_read(), 1);
     let submitted = scene.is_pulled(TAKES_ROUNDS, in_round(2, Cursor::Start));
     let [(token, Command::Round { round: 2, .. })] = submitted[..] else { panic!("{submitted:?}") };
     scene.count(token, 0);
     assert!(scene.peer_messages().is_empty() && scene.chunks_read() == 0);
-    scene.changes_to(grown(vec![going(2, Phase::GivenUp(Load::default()))]));
+    scene.changes_to(view(vec![going(2, Phase::GivenUp(Load::default()))]));
     assert_eq!(scene.chunks_read(), 1);
-}
-
-#[test]
-fn shard_moves_without_copy_rounds_if_either_group_lacks_the_feature_level() {
-    let mut scene = Scene::new(view(vec![going(2, Phase::Leaving)]));
-    let token = scene.is_pulled(TAKES_ROUNDS, Cursor::Start)[0].0;
-    let refusal = Reply::Error(KvError::FeatureLevel { needed: FeatureLevel::GROWTH });
-    scene.tell(rsm(), Message::Answered(vec![(token, Outcome::Done(refusal))]));
-    assert!(matches!(scene.submitted()[..], [(_, Command::GiveUp { .. })]));
-
-    let mut scene = Scene::new(grown(vec![going(2, Phase::Leaving)]));
-    assert!(scene.is_pulled(1, Cursor::Start).is_empty(), "the other group may be new");
-    assert!(matches!(scene.peer_messages()[..], [(.., Message::Pulled { piece: None, .. })]));
-    scene.now += Duration::from_secs(3);
-    assert!(matches!(scene.is_pulled(2, Cursor::Start)[..], [(_, Command::GiveUp { .. })]));
 }
 
 #[test]
 fn large_key_that_blocks_its_shard_is_reported_once() {
     let key = LargeKey { database: Default::default(), key: "jobs\x1b".into(), bytes: 5 << 20 };
-    let of = |phase| grown(vec![Moving { large_keys: vec![key.clone()], ..going(2, phase) }]);
+    let of = |phase| view(vec![Moving { large_keys: vec![key.clone()], ..going(2, phase) }]);
     let mut scene = Scene::new(of(Phase::Leaving));
     assert!(scene.warnings().is_empty(), "a later round may still copy it");
     (0..2).for_each(|_| scene.changes_to(of(Phase::GivenUp(Load::default()))));
@@ -794,7 +759,7 @@ fn large_key_that_blocks_its_shard_is_reported_once() {
 #[test]
 fn empty_group_skips_configurations_that_assign_it_no_shard() {
     for gets_a_shard in [false, true] {
-        let mut scene = Scene::new(grown(vec![]));
+        let mut scene = Scene::new(view(vec![]));
         let master = Name::new(NodeId(1), GroupId(0), Role::ShardMaster);
         let tell = |scene: &mut Scene, number, owner| {
             assert_eq!(scene.asked_masters(), [(NodeId(1), number - 1)]);
@@ -813,7 +778,7 @@ fn empty_group_skips_configurations_that_assign_it_no_shard() {
         };
         assert_eq!(to.number, 50);
         scene.count(*token, 50);
-        scene.applied(View { number: 50, ..grown(vec![]) });
+        scene.applied(View { number: 50, ..view(vec![]) });
         assert_eq!(scene.submitted().len(), usize::from(gets_a_shard));
     }
 }

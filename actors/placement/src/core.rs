@@ -293,17 +293,8 @@ impl Placer {
             .chain(&self.survey.replicas)
             .filter(|(group, _)| **group == MASTERS || !self.config.is_sharded);
         self.level = of_all.map(|(_, one)| one.level).fold(self.level, FeatureLevel::max);
-        for (group, own) in &mut self.survey.replicas {
-            let memory = own.shards.iter_mut().flat_map(|shards| &mut shards.memory);
-            memory.for_each(|it| {
-                it.resources = it.resources.filter(|_| self.level >= FeatureLevel::LOW_COSTS)
-            });
-            if self.level < FeatureLevel::ONE_STORE {
-                // An older node could not read the report.
-                own.shards.iter_mut().for_each(|shards| {
-                    (shards.memory, shards.keys, shards.families) = (None, vec![], None)
-                });
-            } else if own.is_ready && own.level < self.level {
+        for (group, own) in &self.survey.replicas {
+            if own.is_ready && own.level < self.level {
                 out.send(Outbound::Raise(*group, self.level));
             }
         }
@@ -315,7 +306,7 @@ impl Placer {
         let number = self.survey.configuration.number;
         for (&group, own) in &self.survey.replicas {
             let shards = own.shards.as_ref().filter(|shards| shards.configuration == number);
-            let is_able = own.level >= FeatureLevel::ONE_STORE && self.survey.plan.number > 0;
+            let is_able = own.level.is_served() && self.survey.plan.number > 0;
             if let Some(own) = shards.and_then(|shards| shards.memory.as_ref())
                 && is_able
                 && self.acts_for(group)
@@ -360,7 +351,7 @@ impl Placer {
             replicas: replicas.clone(),
             load: self.load.by_shard(configuration.shards()),
             lost: self.view().overdue(),
-            site: (self.level >= FeatureLevel::ONE_STORE).then(|| self.site.clone()),
+            site: Some(self.site.clone()),
         });
         let others = self.nodes.keys().copied().filter(|node| *node != me).collect();
         out.send(Outbound::Peers(others, report.clone()));

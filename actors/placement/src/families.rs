@@ -9,7 +9,7 @@ use std::{
 };
 
 use quorate_protocol::{
-    FeatureLevel, GroupId,
+    GroupId,
     families::{Families, FamilyReport, Pattern, Rule, Usage, Wish, Wishes},
 };
 use quorate_shardmaster::{SHARDS_MAX as SLOTS, ShardId, Stage};
@@ -160,8 +160,7 @@ impl FamilyView {
     /// The next step, if one is possible.
     pub(crate) fn task(&self, view: Overview<'_>, memory: &Memory) -> Option<Task> {
         let plan = view.plan;
-        let is_allowed =
-            view.level >= FeatureLevel::ONE_STORE && !plan.is_paused && !plan.is_manual;
+        let is_allowed = !plan.is_paused && !plan.is_manual;
         if !is_allowed || !view.do_all_owners_serve() {
             return None;
         }

@@ -14,8 +14,6 @@
 //! A replica moves in four steps. The plan names the new node. The group admits that node as a
 //! learner, which copies the state. The plan then drops the old node, so that clerks stop using it.
 //! Finally the group swaps the two in one membership change, and the old node deletes its files.
-//! Below feature level 5, the new replica becomes a voter first, and a second change removes the
-//! old one.
 //!
 //! # Invariants
 //! PLACEMENT-1. A revision takes effect only on the plan and the configuration that it was computed from. Held by
@@ -48,7 +46,6 @@ mod actor;
 mod balance;
 mod core;
 mod demand;
-mod deprecated;
 mod disks;
 mod families;
 mod key_report;

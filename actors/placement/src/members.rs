@@ -1,7 +1,7 @@
 //! Reconciles a group's members and leader with the plan.
 
 use quorate_protocol::{
-    Address, Change, Configuration as Members, FeatureLevel, GroupId, NodeId,
+    Address, Change, Configuration as Members, GroupId, NodeId,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_shardmaster::Placement;
@@ -58,8 +58,7 @@ pub(crate) fn change(view: Overview<'_>, group: GroupId, me: NodeId) -> Option<C
     };
     // A node that has just restarted may still see a former plan and former members.
     let node = machines.filter(is_extra).find(may_go)?;
-    let is_guarded = view.level >= FeatureLevel::ONE_STORE;
-    Some(if is_guarded { now.guarded_removal(node) } else { now.removal(node) })
+    Some(now.guarded_removal(node))
 }
 
 /// Removes a leaving node from the cluster, once no group has or needs its replicas.

@@ -7,8 +7,7 @@ use std::{
 
 use derive_more::Display;
 use quorate_protocol::{
-    Class, Configuration as Members, Division, FeatureLevel, GroupId, NodeId, Protocol,
-    WireMessage,
+    Class, Configuration as Members, Division, FeatureLevel, GroupId, NodeId, WireMessage,
     families::{Families, FamilyReport, Wishes},
     log::Request,
 };
@@ -44,10 +43,6 @@ impl WireMessage for Message {
     fn is_urgent(&self) -> bool {
         true
     }
-
-    fn protocol(&self) -> Protocol {
-        Protocol::GROWTH
-    }
 }
 
 /// The state of one node's replicas.
@@ -76,7 +71,7 @@ pub struct Report {
     pub load: Vec<Size>,
     /// The nodes that it has not heard from for the plan's `lost_after_s`.
     pub lost: BTreeSet<NodeId>,
-    /// Its zone and memory. Reports omit it until all nodes support [`FeatureLevel::ONE_STORE`].
+    /// Its zone and memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<Site>,
 }
@@ -120,7 +115,7 @@ pub struct ShardsReport {
     pub large_keys: Vec<String>,
     /// Whether the group knows that it may borrow keys.
     pub may_borrow: bool,
-    /// Its memory. Reports omit it until all nodes support [`FeatureLevel::ONE_STORE`].
+    /// Its memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryReport>,
     /// For each database, the keys that it serves, and how many of them expire. Reports omit it together with `memory`.
@@ -146,7 +141,7 @@ pub struct MemoryReport {
     /// The last update that the group received: its neighbours' bytes, and how many of them cannot
     /// be evicted.
     pub neighbours: Option<(u64, u64)>,
-    /// What the node has left. Reports omit it until all nodes support [`FeatureLevel::LOW_COSTS`].
+    /// What the node has left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 }

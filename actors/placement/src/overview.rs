@@ -76,14 +76,7 @@ impl<'a> Overview<'a> {
     /// Whether no node is joining. The plan waits only briefly for one that has a number but sends no reports.
     pub(crate) fn has_all_members(self) -> bool {
         let is_joining = |node: &NodeId| self.cluster.is_expected(*node) && !self.is_absent(*node);
-        // A new node tells its site only once it has heard of the level.
-        let lacks_site = |node: NodeId| {
-            self.level >= FeatureLevel::ONE_STORE
-                && !self.is_absent(node)
-                && self.nodes.get(&node).is_some_and(|heard| heard.report.site.is_none())
-        };
         self.cluster.learners.is_empty()
-            && !self.cluster.voters.iter().any(|node| lacks_site(node.machine()))
             && !self.cluster.is_joint()
             && !self.cluster.lives.keys().any(is_joining)
     }
@@ -134,8 +127,7 @@ impl<'a> Overview<'a> {
 
     /// Whether a node is a learner that has caught up and may be promoted.
     pub(crate) fn has_learned(self, group: GroupId, node: NodeId) -> bool {
-        let level = self.furthest(group).map_or(self.level, |one| one.level.max(self.level));
-        level >= FeatureLevel::ONE_STORE && self.is_current(group, node, Members::awaits_promotion)
+        self.is_current(group, node, Members::awaits_promotion)
     }
 
     /// Whether a node is live, has a role in a group, and has reached the highest index that any
@@ -176,15 +168,13 @@ impl<'a> Overview<'a> {
 
     /// Whether a group has adopted the cluster's feature level and the newest configuration, and has no shard in transit.
     pub(crate) fn has_adopted(self, group: GroupId) -> bool {
-        let level = self.level.max(FeatureLevel::GROWTH);
+        let level = self.level.max(FeatureLevel::OLDEST);
         let furthest = self.furthest(group).filter(|one| one.level >= level);
         furthest.and_then(|furthest| furthest.shards.as_ref()).is_some_and(|own| {
             // Until a group knows its neighbours' memory use, it assumes an equal share of the
             // limit.
             let knows_neighbours = own.memory.as_ref().is_some_and(|own| own.neighbours.is_some());
-            own.configuration == self.configuration.number
-                && own.moving == 0
-                && (knows_neighbours || level < FeatureLevel::ONE_STORE)
+            own.configuration == self.configuration.number && own.moving == 0 && knows_neighbours
         })
     }
 

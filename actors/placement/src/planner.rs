@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate_protocol::{
-    Configuration as Members, Division, FeatureLevel, GroupId, NodeId,
+    Configuration as Members, Division, GroupId, NodeId,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_shardmaster::{
@@ -133,12 +133,7 @@ impl Planner<'_> {
             false => (voters.len() + expected).max(REPLICAS_MIN),
         };
         let (first, last) = (*groups.first_key_value()?.0, *groups.last_key_value()?.0);
-        let shards = match *shards {
-            0 if self.view.level >= FeatureLevel::LOW_COSTS => 1,
-            // An older node would make a group for each node.
-            0 => demand::SHARDS,
-            shards => shards,
-        };
+        let shards = (*shards).max(1);
         Some(self.step("the store is divided".into(), |plan, next| {
             *plan = Plan {
                 groups: groups.iter().map(|(group, nodes)| (*group, placement(nodes))).collect(),

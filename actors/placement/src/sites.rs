@@ -5,10 +5,10 @@ use std::{
     time::Duration,
 };
 
-use quorate_protocol::{FeatureLevel, NodeId};
+use quorate_protocol::NodeId;
 use quorate_shardmaster::Site;
 
-use crate::overview::{MASTERS, Overview};
+use crate::overview::Overview;
 
 /// The weight of the smallest node. Machines of one kind differ slightly in memory, and must weigh the same.
 const WEIGHT_MIN: u64 = 4;
@@ -50,8 +50,6 @@ impl<'a> Overview<'a> {
 
     /// The members' sites, if the plan has others.
     pub(crate) fn new_sites(self) -> Option<BTreeMap<NodeId, Site>> {
-        // An older version could not read the plan.
-        self.furthest(MASTERS).filter(|masters| masters.level >= FeatureLevel::ONE_STORE)?;
         let site = |node: NodeId| {
             let heard = self.nodes.get(&node).filter(|_| self.is_live(node));
             let reported = heard.and_then(|heard| heard.report.site.as_ref());

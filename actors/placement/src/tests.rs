@@ -57,15 +57,15 @@ impl Cluster {
     /// Builds a cluster of three founders that have sharded their store, plus nodes that joined
     /// later.
     fn of(count: u32, bytes: fn(u16) -> u64) -> Cluster {
-        Cluster::with((64, FeatureLevel::ONE_STORE), count, bytes)
+        Cluster::with(64, count, bytes)
     }
 
     /// The same for a store that makes groups on demand.
     fn on_demand(count: u32, bytes: fn(u16) -> u64) -> Cluster {
-        Cluster::with((0, FeatureLevel::NEWEST), count, bytes)
+        Cluster::with(0, count, bytes)
     }
 
-    fn with((shards, level): (u16, FeatureLevel), count: u32, bytes: fn(u16) -> u64) -> Cluster {
+    fn with(shards: u16, count: u32, bytes: fn(u16) -> u64) -> Cluster {
         let (plan, configuration, down, impatient, unable, heard) = Default::default();
         let members = Members::of(nodes(1..=count));
         let mut cluster = Cluster {
@@ -81,7 +81,7 @@ impl Cluster {
             sites: BTreeMap::new(),
             nodes: heard,
             shards,
-            level,
+            level: FeatureLevel::NEWEST,
             resources: None,
             load: Size::default(),
         };
@@ -661,8 +661,7 @@ fn crowded_store_dissolves_no_group_when_it_grows() {
 }
 
 #[test]
-fn store_that_was_divided_by_an_operator_or_below_level_7_has_a_group_for_each_node() {
-    Cluster::with((0, FeatureLevel::ONE_STORE), 6, |_| 1000).check_even();
+fn store_that_was_divided_by_an_operator_has_a_group_for_each_node() {
     let mut cluster = Cluster::on_demand(6, |_| 1000);
     cluster.configuration = cluster.configuration.split(crate::SHARDS);
     cluster.settle();

@@ -3,9 +3,9 @@
 use derive_more::{Display, From};
 use quorate_acceptor::{Answer, Ballot, Progress, Slot};
 use quorate_learner::Notice;
-use quorate_protocol::internal::labelled;
+use quorate_protocol::labelled;
 use quorate_protocol::{
-    Change, NodeId, Protocol,
+    Change, NodeId,
     log::{Proposal, ProposalId, Request},
     pending::Sendable,
 };
@@ -113,13 +113,6 @@ impl quorate_protocol::WireMessage for Message {
         match self {
             Message::Forward { .. } => quorate_protocol::Class::Request,
             _ => quorate_protocol::Class::Answer,
-        }
-    }
-
-    fn protocol(&self) -> Protocol {
-        match self {
-            Message::Answer(Answer::Counted { .. }) => Protocol::ONE_STORE,
-            _ => Protocol::OLDEST,
         }
     }
 

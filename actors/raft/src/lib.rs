@@ -110,7 +110,6 @@ mod actor;
 mod candidate;
 mod config;
 mod core;
-mod deprecated;
 mod follower;
 mod forwarding;
 mod invariants;
@@ -131,6 +130,3 @@ pub use config::{Config, Limits, Timing};
 pub use log::Log;
 pub use messages::*;
 pub use outputs::{Outbound, Timer};
-
-/// The former name of [`VoterState`].
-pub type Known = VoterState;

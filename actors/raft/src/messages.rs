@@ -1,7 +1,7 @@
 //! Raft messages and journal records. Plain data.
 
 use derive_more::{Display, From};
-use quorate_protocol::internal::labelled;
+use quorate_protocol::labelled;
 use quorate_protocol::{
     Configuration, Durability, Fenced, NodeId,
     log::{Index, Position, Proposal, ProposalId, Request},
@@ -109,10 +109,6 @@ pub struct ReplyWithRequests {
     /// As in Forward.
     pub barrier: Option<ProposalId>,
 }
-
-/// The former name of [`ReplyWithRequests`].
-#[deprecated(note = "use `ReplyWithRequests`")]
-pub type Appeal = ReplyWithRequests;
 
 /// A message to a peer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, From, Display)]

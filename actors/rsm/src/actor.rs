@@ -2,18 +2,17 @@
 
 pub(crate) mod archiving;
 mod backlog;
-mod catch_up;
+pub(crate) mod catch_up;
 mod checkpoints;
 mod checksums;
 mod compaction;
 pub(crate) mod config;
-mod fetching;
+pub(crate) mod fetching;
 mod file_events;
 mod held_events;
 mod idle;
 mod loader;
 mod log_bound;
-pub(crate) mod mail;
 pub(crate) mod mailbox;
 mod ports;
 mod replaying;
@@ -23,8 +22,6 @@ mod spool;
 pub(crate) mod stages;
 
 use std::{
-    any::Any,
-    marker::PhantomData,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
@@ -37,7 +34,7 @@ use quorate_protocol::{
 };
 use quorate_runtime::{
     Actor, Context, Driver, Sender,
-    internal::{Charge, Kind, busy_nodes, note_commands},
+    ledger::{Charge, Kind},
 };
 
 use self::{
@@ -50,7 +47,6 @@ use self::{
     idle::IdleWatch,
     loader::Loader,
     log_bound::{Loading, LogBound},
-    mail::{Mail, RsmMessage},
     mailbox::{Message, Submit},
     ports::Ports,
     replaying::Replaying,
@@ -70,8 +66,8 @@ const SAVE_AGAIN: Duration = Duration::from_secs(10);
 
 type Rules<M> = RsmCore<M, Client<M>>;
 
-/// The rsm's actor, hosting a machine. Its mailbox takes messages of the type `Q`.
-pub struct RsmActor<M: ReplicatedMachine, Q = Message<M>> {
+/// The rsm's actor, hosting a machine.
+pub struct RsmActor<M: ReplicatedMachine> {
     driver: Driver<Rules<M>>,
     shell: Shell<M>,
     empty: Empty<M>,
@@ -89,7 +85,6 @@ pub struct RsmActor<M: ReplicatedMachine, Q = Message<M>> {
     replaying: Replaying,
     /// The account of the machine's state, if the machine tells its size.
     data: Option<Charge>,
-    messages: PhantomData<fn(Q)>,
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
@@ -100,22 +95,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         empty: Empty<M>,
         ctx: &mut Context<Self>,
     ) -> Self {
-        RsmActor::hosting(config, wiring, empty, ctx)
-    }
-}
-
-impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
-    /// Like [`RsmActor::new`], for either type of mailbox.
-    #[doc(hidden)]
-    pub fn hosting(
-        config: Config,
-        wiring: Wiring<M::Outbox>,
-        empty: Empty<M>,
-        ctx: &mut Context<Self>,
-    ) -> Self {
         let epochs = [ctx.rng().number(), ctx.rng().number()];
-        let (me, mailbox) = (ctx.name(), Q::address(ctx.mailbox()));
-        let plain = Mail::plain(&mailbox);
+        let (me, mailbox) = (ctx.name(), ctx.mailbox().clone());
         let Wiring { proposals, log, files, snapshots, watcher, outbox } = wiring;
         RsmActor {
             driver: Driver::new(RsmCore::new(
@@ -126,7 +107,7 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
                 ctx.uptime(),
             )),
             empty,
-            loader: Loader::new(plain.sender()),
+            loader: Loader::new(mailbox.sender()),
             idle: IdleWatch::new(config.log_bytes_max),
             backlog: Some(Backlog::new(config.waiting_max)),
             follower: None,
@@ -137,7 +118,6 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
             spool: Spool::default(),
             replaying: Replaying::default(),
             data: None,
-            messages: PhantomData,
             shell: Shell {
                 node: ctx.node().clone(),
                 ports: Ports {
@@ -146,7 +126,7 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
                     files,
                     snapshots,
                     log,
-                    reply: plain.sender(),
+                    reply: mailbox.sender(),
                     cold: None,
                     unsaved: Charge::new(ctx.node(), Kind::Unsaved),
                 },
@@ -183,7 +163,6 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
     }
 
     /// Makes the replica count its commands here, also within a step.
-    #[doc(hidden)]
     #[must_use]
     pub fn counting(mut self, executed: Arc<AtomicU64>) -> Self {
         self.driver.core_mut().executed = executed;
@@ -198,17 +177,17 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
         let node = ctx.node();
         let is_blind = is_planted(Bug::StampIgnoresCauses);
         let stamp_ms = if is_blind { node.wall_ms() } else { node.stamp_ms() };
-        self.driver.core_mut().set_stamp(stamp_ms, node.hybrid_clock().latest_ms() > 0);
+        self.driver.core_mut().set_stamp(stamp_ms);
         let own = self.shell.checkpoints.credit.filter(|_| !self.is_stuck(ctx.uptime()));
         self.driver.core_mut().credit.own = own.into_iter().chain(self.spool.credit()).min();
         self.driver.core_mut().set_replaying(self.replaying.has_more());
         self.driver.step_plain(ctx, &mut self.shell, step);
         self.fetch_for_reads();
         if self.driver.core().lacks_credit(ctx.uptime()) {
-            busy_nodes(ctx.node()).note(ctx.name().node.machine(), ctx.uptime());
+            ctx.node().busy_nodes().note(ctx.name().node.machine(), ctx.uptime());
         }
         if std::mem::take(&mut self.shell.has_notified) {
-            ctx.observe(self.driver.core().machine().observed());
+            ctx.observe(self.driver.core().machine());
         }
     }
 
@@ -225,21 +204,15 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
         self.step(ctx, |core, out| core.on_message(me, message, out));
     }
 
-    fn on_mail(&mut self, from: Name, mail: Mail<M>, ctx: &mut Context<Self>) {
-        match mail {
-            Mail::Plain(message) => self.on_message(from, message, ctx),
-            Mail::Archiving(message) => self.on_archiving(message, ctx),
-            Mail::Peer(message) => self.on_peer(message, ctx),
-            Mail::Fetched(fetched) => self.on_fetched(fetched, ctx),
-        }
-    }
-
     fn on_message(&mut self, from: Name, message: Message<M>, ctx: &mut Context<Self>) {
         let (me, core) = (ctx.name(), self.driver.core());
         if let Some(backlog) = self.backlog.as_mut().filter(|_| Backlog::takes(&message)) {
             return backlog.push(from, message, me);
         }
         match message {
+            Message::Archiving(message) => return self.on_archiving(message, ctx),
+            Message::Peer(message) => return self.on_peer(message, ctx),
+            Message::Fetched(fetched) => return self.on_fetched(fetched, ctx),
             Message::Submit(Submit { requests, placing, reply }) => {
                 self.deliver(Inbound::Submit { requests, placing, reply }, ctx)
             }
@@ -269,7 +242,7 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
                 self.deliver(Inbound::TrackChanges(self.shell.listener.is_some()), ctx);
             }
             Message::AskChecksum { from, reply } => {
-                if core.level() < checksums::LEVEL || core.is_full() {
+                if !core.level().is_served() || core.is_full() {
                     reply.send(me, None);
                 } else if self.shell.checksums.ask(from, reply, ctx.uptime(), me) {
                     self.deliver(Inbound::RequestChecksum, ctx);
@@ -320,7 +293,7 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
         self.deliver(Inbound::Engine(event), ctx);
         // The node's other replicas must see what these entries have added.
         self.charge_data();
-        note_commands(ctx, self.driver.core().commands() - commands);
+        ctx.note_commands(self.driver.core().commands() - commands);
         applied.retain(|entry| (next..self.driver.core().next()).contains(&entry.index));
         self.add_to_spool(&applied);
         let (core, ports) = (self.driver.core(), &self.shell.ports);
@@ -469,8 +442,8 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
     }
 }
 
-impl<M: ReplicatedMachine, Q: RsmMessage<M>> Actor for RsmActor<M, Q> {
-    type Message = Q;
+impl<M: ReplicatedMachine> Actor for RsmActor<M> {
+    type Message = Message<M>;
     type Timer = Timer;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
@@ -478,17 +451,8 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> Actor for RsmActor<M, Q> {
         self.watch_files(ctx);
     }
 
-    fn receive(&mut self, from: Name, message: Q, ctx: &mut Context<Self>) {
-        self.on_mail(from, message.into(), ctx);
-    }
-
-    /// Only released programs send these.
-    fn receive_aside(&mut self, message: Box<dyn Any + Send>, ctx: &mut Context<Self>) {
-        let archiving =
-            |other: Box<dyn Any + Send>| other.downcast().map(|it| Mail::Archiving(*it));
-        if let Ok(mail) = message.downcast().map(|mail| *mail).or_else(archiving) {
-            self.on_mail(ctx.name(), mail, ctx);
-        }
+    fn receive(&mut self, from: Name, message: Message<M>, ctx: &mut Context<Self>) {
+        self.on_message(from, message, ctx);
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {

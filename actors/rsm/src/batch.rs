@@ -24,21 +24,20 @@ pub struct Batch<C> {
     /// Whether the batch is proposed at most once, without retries (RSM-4).
     pub(crate) once: bool,
     pub(crate) requests: Vec<Request<C>>,
-    /// The feature level to raise the group to before the requests run. Omitted at the first level,
-    /// so that versions without feature levels can decode the batch.
+    /// The feature level to raise the group to before the requests run.
     #[serde(default)]
     pub(crate) level: FeatureLevel,
     /// Replicas compute a checksum after the requests.
     #[serde(default)]
     pub(crate) checksum: bool,
     /// If the batch is committed at this index, its proposer had applied all earlier entries, so
-    /// log time advances to `time_ms` (RSM-9). Requires feature level 5.
+    /// log time advances to `time_ms` (RSM-9).
     #[serde(default)]
     pub(crate) sets_time_at: Option<Index>,
-    /// The proposer's hybrid clock when it made the batch; 0 for none. Only an archive reads it. Requires feature level 5.
+    /// The proposer's hybrid clock when it made the batch; 0 for none. Only an archive reads it.
     #[serde(default)]
     pub(crate) stamp_ms: u64,
-    /// The bytes a second to which its proposer asks the others to slow their writes. Requires feature level 5.
+    /// The bytes a second to which its proposer asks the others to slow their writes.
     #[serde(default)]
     pub(crate) credit: Option<u64>,
 }
@@ -92,7 +91,6 @@ impl<C> Batch<C> {
     }
 
     /// The client and the serial of each command.
-    #[doc(hidden)]
     pub fn ids(&self) -> impl Iterator<Item = (u64, u64)> {
         self.requests.iter().map(Request::id)
     }

@@ -91,7 +91,6 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
     time: LogTime,
     /// The stamp of new batches.
     stamp_ms: u64,
-    is_archived: bool,
     /// Requests that are retried until applied.
     own: OwnBatches<M, A>,
     /// The last request that the machine made on its own initiative.
@@ -132,7 +131,6 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             leader: None,
             time: LogTime::new(now),
             stamp_ms: 0,
-            is_archived: false,
             own: OwnBatches::new(node, epochs[0]),
             own_request: None,
             offers: Offers::new(node, epochs[1]),
@@ -192,10 +190,9 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         self.unpaid_since.is_some_and(|since| now >= since + UNPAID_MAX)
     }
 
-    /// The credit to announce, if one is due and may enter the log.
+    /// The credit to announce, if one is due.
     fn credit_news(&self, now: Duration) -> Option<u64> {
-        let may_enter = self.level() >= FeatureLevel::ONE_STORE && !self.is_stopped;
-        self.credit.news(now).filter(|_| may_enter)
+        self.credit.news(now).filter(|_| !self.is_stopped)
     }
 
     pub(crate) fn set_replaying(&mut self, is_replaying: bool) {
@@ -217,9 +214,9 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         &self.position
     }
 
-    /// Sets the stamp of the batches that the next step makes. All nodes of a store that `is_archived` can read stamps.
-    pub fn set_stamp(&mut self, stamp_ms: u64, is_archived: bool) {
-        (self.stamp_ms, self.is_archived) = (stamp_ms, is_archived);
+    /// Sets the stamp of the batches that the next step makes.
+    pub fn set_stamp(&mut self, stamp_ms: u64) {
+        self.stamp_ms = stamp_ms;
     }
 
     /// Proposes an empty batch, unless a batch is under way.
@@ -360,7 +357,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             return None;
         }
         M::Policy::needs(command)
-            .filter(|(level, _)| *level > self.level())
+            .filter(|(level, _)| *level > self.level().max(FeatureLevel::OLDEST))
             .map(|(_, refusal)| refusal)
     }
 
@@ -411,7 +408,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             M::Policy::omit_acknowledged(self.machine(), &mut requests);
         }
         let Agenda { level, checksum, tick, stamp: _ } = std::mem::take(&mut self.agenda);
-        let sets_time_at = (tick && self.level() >= FeatureLevel::ONE_STORE).then(|| self.next());
+        let sets_time_at = tick.then(|| self.next());
         let credit = self.credit_news(out.now);
         let batch = Batch { level, checksum, sets_time_at, credit, ..Batch::of(requests) };
         let command = self.encode(batch, out.now);
@@ -440,13 +437,14 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     fn encode(&self, mut batch: Batch<M::Command>, now: Duration) -> Bytes {
         batch.time_ms = self.time.now_ms(now);
-        // A replica that lags may not know yet that its group has the level.
-        if self.is_archived || self.level().max(batch.level) >= FeatureLevel::ONE_STORE {
-            batch.stamp_ms = self.stamp_ms;
+        batch.stamp_ms = self.stamp_ms;
+        // RSM-8. The entry raises its group before its requests run.
+        if !self.level().is_served() {
+            batch.level = batch.level.max(FeatureLevel::OLDEST);
         }
         for request in &mut batch.requests {
             M::Policy::abbreviate(self.replica.machine(), &mut request.command);
-            M::Policy::enter_log(&mut request.command, self.level());
+            M::Policy::enter_log(&mut request.command, self.level().max(batch.level));
         }
         quorate_protocol::encode(&batch)
     }
@@ -578,15 +576,12 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         effects: &mut Effects<M>,
         out: &mut Out<Self>,
     ) {
-        let (id, level, time_ms) = (proposal.id, self.level(), self.replica.time_ms());
+        let id = proposal.id;
         let is_offered = self.offers.is_offered(id);
         let ownership =
             if is_offered { Ownership::Own } else { self.own.in_flight().ownership(id) };
         let result = self.replica.apply_with(index, proposal, ownership, (effects, &self.executed));
-        // Below this level no replica can correct log time, so all follow the leader's clock.
-        let follows = level < FeatureLevel::ONE_STORE && self.replica.time_ms() > time_ms;
-        let restarts = !level.is_first() && (follows || self.replica.last_requests() == index);
-        self.time.learn(self.replica.time_ms(), restarts, out.now);
+        self.time.learn(self.replica.time_ms(), self.replica.last_requests() == index, out.now);
         match result {
             Ok(Some(result)) => {
                 out.sends.extend(effects.garbage.take().map(Outbound::Garbage));
@@ -637,7 +632,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// Proposes the machine's own commands, one at a time: its announcement, and any other if this node is the leader.
     fn take_initiative(&mut self, effects: &mut Effects<M>, out: &Out<Self>) {
-        if self.level().is_first()
+        if !self.level().is_served()
             || self.own_request.is_some_and(|own_request| self.own.is_open(own_request))
         {
             return;
@@ -665,7 +660,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// Keeps the engine's clock current, and schedules an entry for the machine's next deadline.
     fn keep_time(&mut self, out: &mut Out<Self>) {
-        if self.level().is_first() {
+        if !self.level().is_served() {
             return;
         }
         let is_leader = self.leader == Some(self.node);
@@ -677,9 +672,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let Some(deadline) = self.machine().signals().due else {
             return out.cancel_timer(Timer::Due);
         };
-        let corrects = self.level() >= FeatureLevel::ONE_STORE
-            && self.own.under_way() == 0
-            && self.time.is_ahead_of(self.replica.time_ms(), out.now);
+        let corrects =
+            self.own.under_way() == 0 && self.time.is_ahead_of(self.replica.time_ms(), out.now);
         let delay = match corrects {
             true => Duration::ZERO,
             false => self.time.delay(deadline, is_leader, self.is_full, out.now),

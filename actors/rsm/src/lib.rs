@@ -1,6 +1,6 @@
 //! The replicated state machine: orders a service's commands, applies each once, and replies.
 //!
-//! Any [`ReplicatedMachine`](machine::ReplicatedMachine) can be hosted, on any engine that offers
+//! Any [`ReplicatedMachine`] can be hosted, on any engine that offers
 //! the log interface of [`quorate_protocol::log`]. A complete example is at the end of this page.
 //!
 //! ```text
@@ -44,8 +44,8 @@
 //!     the earlier one ([`machine::Policy::is_deferred`]) must defer both. Held by
 //!     `a_pipeline_keeps_its_order_while_one_of_its_keys_is_lent`.
 //! RSM-8. Nothing enters the log, or a checkpoint, that needs a higher feature level than the group has
-//!     ([`machine::Policy::needs`]). A batch raises the level, and it never decreases. Held by
-//!     `list_overwrite_fix_takes_effect_once_all_nodes_are_upgraded`,
+//!     ([`machine::Policy::needs`]). A batch raises the level, and it never decreases. No request runs below
+//!     the oldest level. Held by `group_raises_its_level_before_it_serves`,
 //!     `batch_raises_the_level_as_far_as_it_is_supported_and_never_lowers_it` and
 //!     `no_delta_is_written_while_older_versions_may_read_it`.
 //! RSM-9. Log time never runs ahead of real time, measured from when a request was sent. A replica measures elapsed
@@ -93,7 +93,6 @@ mod cold_reads;
 pub mod core;
 mod credit;
 mod deferred;
-mod deprecated;
 mod io;
 mod limits;
 mod log_time;
@@ -106,35 +105,24 @@ mod replay;
 mod replica;
 mod reply_budget;
 mod sessions;
-mod state_machine;
 #[cfg(test)]
 mod text_machine;
 
 pub use crate::core::{AWAITED_FOR, Timer};
+pub use crate::reply_budget::REPLY_BYTES_MAX;
 #[cfg(feature = "actor")]
 pub use actor::{
     RsmActor,
     archiving::{Archiving, Base},
+    catch_up::FromPeer,
     config::{Config, Empty, Wiring},
+    fetching::Fetched,
     mailbox::{Message, Submit},
     stages::Stages,
 };
-// The trait is not exported here: next to `StateMachine`, a glob import would make calls ambiguous.
-pub use machine::{At, Caller, Garbage, Part};
+pub use machine::{At, Caller, Garbage, Part, ReplicatedMachine};
 pub use messages::*;
 pub use quorate_persistence::Writer;
 pub use replay::Replay;
 pub use replica::Restored;
 pub use sessions::{EXPIRY_MS, REPLIES_MAX, STALE_MS, Scopes, SessionImage, Sessions, Verdict};
-pub use state_machine::{Restore, Restoring, StateMachine};
-
-/// The former name of [`StateChanged`].
-pub type Stirred = StateChanged;
-
-/// What only Quorate's own crates need. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    #[cfg(feature = "actor")]
-    pub use crate::actor::mail::Mail;
-    pub use crate::reply_budget::REPLY_BYTES_MAX;
-}

@@ -18,7 +18,6 @@ use quorate_protocol::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-pub(crate) use self::snapshot::NoParts;
 pub use self::{
     effects::{Context, Effects, Garbage, Input},
     policy::{Admission, Answer, Policy},
@@ -90,12 +89,6 @@ pub trait ReplicatedMachine: Sized + Send + Unpin + 'static {
     fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command, Self::Reply>> {
         None
     }
-
-    /// What the runtime's observer is shown of the machine.
-    #[doc(hidden)]
-    fn observed(&self) -> &dyn std::any::Any {
-        self
-    }
 }
 
 /// A read with its own copy of the state, for another thread.
@@ -122,7 +115,7 @@ pub trait ColdValues<C, R> {
     fn progress_notice(&self) -> R;
 
     /// Returns a reply that only tells the size of a read's values, if they are large; see [`ASKS_SIZE`](crate::ASKS_SIZE).
-    fn size_notice(&self, command: &C, is_crowded: bool) -> Option<R>;
+    fn size_notice(&self, command: &C) -> Option<R>;
 
     /// Drops some values that the last planned checkpoint has written, and returns whether more remain. That checkpoint is
     /// durable.

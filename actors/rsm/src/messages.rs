@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use quorate_protocol::{FeatureLevel, NodeId, log::Index};
 use serde::{Deserialize, Serialize};
 
-use crate::state_machine::Untyped;
-
 /// A client's command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Request<C> {
@@ -17,7 +15,6 @@ pub struct Request<C> {
     /// The client has no pending commands below this serial.
     pub acked_below: u64,
     /// The serial of a command from the same client that must be applied first, or 0 for none.
-    /// Below feature level 4, it must be in the same scope.
     pub after: u64,
     /// The command.
     pub command: C,
@@ -72,12 +69,12 @@ pub struct Checksum {
 
 /// To the listener: the machine's [`changes`](crate::machine::Effects::changes). `None`
 /// means that anything may have changed: tracking has just started, or a snapshot was installed.
-pub struct Changed<C = Untyped>(pub Option<C>);
+pub struct Changed<C>(pub Option<C>);
 
 /// The machine's [`outbox`](crate::machine::Effects::outbox). It has no messages if only the
 /// leader has changed.
 #[derive(Debug)]
-pub struct Outbox<O = Untyped> {
+pub struct Outbox<O> {
     /// The messages.
     pub messages: Option<O>,
     /// Whether this node leads the group.
@@ -135,7 +132,5 @@ pub struct Status {
 }
 
 /// A flag in a request's token. A command that would copy many bytes is then not executed, and its client gets their number
-/// instead. An older rsm ignores the flag.
+/// instead.
 pub const ASKS_SIZE: u64 = 1 << 63;
-/// A flag beside [`ASKS_SIZE`]: the client has many commands under way. Older clerks set it, and it has no effect.
-pub const IS_CROWDED: u64 = 1 << 15;

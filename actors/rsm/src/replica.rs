@@ -67,17 +67,6 @@ pub struct Restored<M: ReplicatedMachine> {
     pub(crate) level: FeatureLevel,
 }
 
-impl<M: ReplicatedMachine> Restored<M> {
-    /// Returns the same state, for a machine that runs in this one's place.
-    pub(crate) fn convert<T: ReplicatedMachine<Reply = M::Reply>>(self) -> Restored<T>
-    where
-        M: Into<T>,
-    {
-        let Restored { machine, scopes, origins, time_ms, position, images, level } = self;
-        Restored { machine: machine.into(), scopes, origins, time_ms, position, images, level }
-    }
-}
-
 /// How a replica is related to a batch. This changes the outcomes that it reports, never the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ownership {
@@ -273,7 +262,11 @@ impl<M: ReplicatedMachine> Replica<M> {
         self.pass(index);
         let batch: Batch<M::Command> = quorate_protocol::decode(&proposal.command)
             .map_err(|error| ApplyError::Unreadable { index, cause: error.to_string() })?;
-        let entry_ms = if self.level.is_first() { batch.time_ms } else { proposal.time_ms };
+        let entry_ms = if self.level.rules().leader_stamps_entries() {
+            proposal.time_ms
+        } else {
+            batch.time_ms
+        };
         let counted_ms = if batch.sets_time_at == Some(index) { batch.time_ms } else { 0 };
         self.time_ms = self.time_ms.max(entry_ms).max(counted_ms);
         let at = At { index, time_ms: self.time_ms };
@@ -356,13 +349,14 @@ impl<M: ReplicatedMachine> Replica<M> {
         // The predecessor may belong to another scope. In that case it must have completed.
         let is_done_elsewhere = || {
             let mut replies = scopes.replies_to(client_id, after, recent.guess(client_id, after));
-            *level >= FeatureLevel::GROWTH && replies.any(|reply| !M::Policy::is_deferred(reply))
+            level.rules().orders_across_scopes()
+                && replies.any(|reply| !M::Policy::is_deferred(reply))
         };
         let is_early = after > 0
             && self.holes == 0
             && session.is_none_or(|session| !session.has(after))
             && !is_done_elsewhere()
-            || *level >= FeatureLevel::REPLY_BUDGET && written.puts_off::<M>(&command)
+            || level.rules().bounds_replies() && written.puts_off::<M>(&command)
             || !M::Policy::can_expand(machine, &command);
         result.duplicates += u64::from(!matches!(verdict, Verdict::Apply));
         match verdict {
@@ -482,5 +476,84 @@ impl<B> InFlight<B> {
         self.batches = (1..).zip(std::mem::take(&mut self.batches).into_values()).collect();
         self.last_seq = self.batches.len() as u64;
         (self.epoch, self.renumbered) = (epoch, self.last_seq);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::{Decoder, Section, Writer, decode_whole};
+
+    /// Command 0 is a read. Its reply, and that to command 7, have 5 MiB.
+    struct LongReplies;
+
+    impl ReplicatedMachine for LongReplies {
+        type Command = u8;
+        type Reply = ();
+        type Outbox = ();
+        type Changes = ();
+        type Policy = Self;
+
+        fn is_read(command: &u8) -> bool {
+            *command == 0
+        }
+
+        fn apply(&mut self, _: u8, _: Context<'_, Self>) {}
+
+        fn query(&self, _: &u8) {}
+
+        fn snapshot(&self, _: Section) -> Writer {
+            Writer::of(bytes::Bytes::new())
+        }
+
+        fn restore() -> Box<dyn Decoder<Self>> {
+            decode_whole(|_| Ok(LongReplies))
+        }
+    }
+
+    impl Policy<Self> for LongReplies {
+        fn reply_weigher(command: &u8) -> Option<fn(&()) -> usize> {
+            matches!(command, 0 | 7).then_some(|()| 5 << 20)
+        }
+    }
+
+    #[test]
+    fn batch_raises_the_level_as_far_as_it_is_supported_and_never_lowers_it() {
+        let mut replica = Replica::new(LongReplies, FeatureLevel(3));
+        let levels = [(1, 2), (2, 1), (3, 4)].map(|(seq, level)| {
+            let batch = Batch::<u8> { level: FeatureLevel(level), ..Batch::of(vec![]) };
+            let id = ProposalId { node: NodeId(1), life: 5, seq };
+            let proposal = Proposal::new(id, quorate_protocol::encode(&batch));
+            (replica.apply(Index(seq), &proposal, Ownership::Own).is_ok(), replica.level().0)
+        });
+        assert_eq!(levels, [(true, 2), (true, 2), (false, 2)]);
+    }
+
+    #[test]
+    fn entry_puts_commands_off_behind_long_replies_on_every_replica_but_only_from_its_level() {
+        // Returns the places of the commands that are put off, and the number of writes.
+        let apply = |level, ownership| {
+            let request = |(serial, command)| Request {
+                client_id: 7,
+                serial,
+                acked_below: 0,
+                after: 0,
+                command,
+            };
+            let requests = Vec::from_iter((1..).zip([0_u8, 0, 0, 7, 7, 7, 5]).map(request));
+            let mut replica = Replica::new(LongReplies, FeatureLevel::NEWEST);
+            [1, 2].map(|seq| {
+                let batch = Batch { level, ..Batch::of(requests.clone()) };
+                let id = ProposalId { node: NodeId(1), life: 5, seq };
+                let proposal = Proposal::new(id, quorate_protocol::encode(&batch));
+                let result = replica.apply(Index(seq), &proposal, ownership).unwrap().unwrap();
+                let early = (0..).zip(result.outcomes).filter(|(_, it)| *it == Outcome::Early);
+                (Vec::from_iter(early.map(|(place, _)| place)), result.writes)
+            })
+        };
+        let (old, new) = (FeatureLevel(5), FeatureLevel(6));
+        assert_eq!(apply(new, Ownership::Own), [(vec![2, 5], 3), (vec![2], 1)]);
+        assert_eq!(apply(new, Ownership::Foreign), [(vec![], 3), (vec![], 1)]);
+        assert_eq!(apply(old, Ownership::Own), [(vec![2], 4), (vec![2], 0)]);
     }
 }

@@ -54,9 +54,3 @@ pub use plan::{
     GROUPS_MAX, LOST_AFTER_S, Placement, Plan, REPLICAS_MAX, ReplicaMove, Setting, Site, Stage,
 };
 pub use service::{Message, Notice};
-
-/// What only Quorate's own crates need. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::replicated::MasterMachine;
-}

@@ -183,7 +183,8 @@ impl ShardMaster {
         self.configurations.push(Arc::new(next));
     }
 
-    pub(crate) fn execute(&mut self, command: Command) -> Reply {
+    /// Executes a command of the log.
+    pub fn execute(&mut self, command: Command) -> Reply {
         let done = match command {
             Command::Form { shards } => self.form(shards),
             Command::Join { groups } => self.by_hand(true, |master| master.join(groups)),

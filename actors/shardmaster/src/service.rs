@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use derive_more::{Display, From};
-use quorate_protocol::{Name, Protocol};
+use quorate_protocol::Name;
 use quorate_rsm::{Answers, Outcome, Request, StateChanged};
 use serde::{Deserialize, Serialize};
 
@@ -53,16 +53,6 @@ quorate_runtime::kinds!(Message { Await, Call, Stirred, HasRead, Peeked, Answere
 impl quorate_runtime::WireMessage for Message {
     fn class(&self) -> quorate_runtime::Class {
         quorate_runtime::Class::Request
-    }
-
-    fn protocol(&self) -> Protocol {
-        let is_about_plan = |request: &Request<Command>| {
-            matches!(request.command, Command::Plan | Command::Revise { .. } | Command::Set(_))
-        };
-        match self {
-            Message::Call { requests } if requests.iter().any(is_about_plan) => Protocol::GROWTH,
-            _ => Protocol::OLDEST,
-        }
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use derive_more::{Display, From};
 use quorate_persistence::FileEvent;
-use quorate_protocol::internal::labelled;
+use quorate_protocol::labelled;
 use quorate_protocol::{NodeId, log::Index};
 use serde::{Deserialize, Serialize};
 

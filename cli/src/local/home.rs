@@ -3,7 +3,7 @@
 //! ```text
 //!   DIR/local.json      the cluster's identity, and which nodes have had a directory
 //!   DIR/lock            held while `quorate local` runs
-//!   DIR/n1/node.toml    rewritten at each start: addresses may change, the identity does not
+//!   DIR/n1/node.toml    rewritten at each start: addresses may change, the identity and the operator's keys do not
 //!   DIR/n1/data         the durable state of node 1
 //! ```
 //! A node may bootstrap only once. After its directory has existed, an empty directory means a lost
@@ -17,14 +17,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_node::config::{Engine, GroupSpec, NodeConfig, NodeFile, Peer, Redirect, Sharding};
+use quorate_node::config::{Engine, GroupSpec, NodeConfig, Peer, Redirect, Sharding};
 use quorate_node::peer_directory;
+use quorate_persistence::write_file;
 use quorate_persistence::{
     FileError, Identity as OfData, LayoutError, RealDisk, peek, read_pins, was_set_aside,
 };
-use quorate_tools::internal::write_file;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
 use super::ports::{Ports, PreviousState, reached};
@@ -275,7 +275,7 @@ impl Home {
     /// Writes a configuration with these addresses for every node that is not running.
     ///
     /// # Errors
-    /// A file cannot be written.
+    /// A former file is not valid, or a file cannot be written.
     pub(crate) fn configure(&self, ports: &[Ports], common: Common) -> Done {
         let nodes: Vec<Peer> = ports
             .iter()
@@ -287,6 +287,7 @@ impl Home {
                 joined: false,
             })
             .collect();
+        let mut files = vec![];
         for (ports, node) in ports.iter().zip(1..).filter(|(_, node)| !self.is_external(*node)) {
             // Deserialize from JSON, so that omitted keys get the same defaults as in a file.
             let mut config = json!({
@@ -315,23 +316,32 @@ impl Home {
             if let Some(bytes) = common.log_bytes_max {
                 config["log_bytes_max"] = json!(bytes);
             }
+            for (key, value) in self.former_keys(node)? {
+                config.as_object_mut().expect("it is a table").entry(key).or_insert(value);
+            }
             let config: NodeConfig = serde_json::from_value(config).map_err(Failure::refused)?;
             config.check().map_err(Failure::refused)?;
-            // No flag sets keys such as `memory_bytes`, so the operator's lines stay.
-            let former = NodeFile::read(&self.node_config(node)).ok();
-            let text = match former.filter(|file| file.config.cluster_id == config.cluster_id) {
-                Some(mut file) => {
-                    file.config = config;
-                    file.to_toml()
-                }
-                None => config.to_toml(),
-            };
-            let text = text.map_err(Failure::refused)?;
+            files.push((node, config.to_toml().map_err(Failure::refused)?));
+        }
+        for (node, text) in files {
             let dir = self.node_dir(node);
             fs::create_dir_all(&dir).map_err(|error| unusable(&dir, &error))?;
             write(&self.node_config(node), text.as_bytes())?;
         }
         Ok(())
+    }
+
+    /// The keys of a node's file, which its operator may have added to. A faulty file is refused, so that no line is lost.
+    fn former_keys(&self, node: u16) -> Result<Map<String, Value>, Failure> {
+        let path = self.node_config(node);
+        let former = path.exists().then(|| NodeConfig::read(&path)).transpose();
+        let former = former.map_err(Failure::refused)?;
+        let Some(mut former) = former.filter(|it| it.cluster_id == self.identity.cluster_id) else {
+            return Ok(Map::new());
+        };
+        // These are the certificates of `--tls`, which holds for one run.
+        former.tls.take_if(|tls| tls.ca.starts_with(self.certs()));
+        serde_json::from_value(json!(former)).map_err(Failure::refused)
     }
 
     /// Places the groups and the shardmaster round-robin, to balance replicas across nodes.

@@ -18,8 +18,8 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_node::config::NodeFile;
-use quorate_tools::internal::write_file;
+use quorate_node::config::NodeConfig;
+use quorate_persistence::write_file;
 
 use super::{Place, PreparedNode};
 use crate::clock;
@@ -96,14 +96,14 @@ impl Home {
     }
 
     /// Reads the configuration, if there is one.
-    pub(super) fn read(&self) -> Result<Option<NodeFile>, Failure> {
+    pub(super) fn read(&self) -> Result<Option<NodeConfig>, Failure> {
         let path = self.dir.join(CONFIG);
-        path.exists().then(|| NodeFile::read(&path)).transpose().map_err(Failure::usage)
+        path.exists().then(|| NodeConfig::read(&path)).transpose().map_err(Failure::usage)
     }
 
-    pub(super) fn save(&self, name: &str, file: &NodeFile) -> Done {
+    pub(super) fn save(&self, name: &str, file: &NodeConfig) -> Done {
         let text = file.to_toml().map_err(Failure::refused)?;
-        let readers = if file.config.debug_token.is_some() { Readers::Node } else { Readers::All };
+        let readers = if file.debug_token.is_some() { Readers::Node } else { Readers::All };
         self.write(&self.dir.join(name), text.as_bytes(), readers)
     }
 
@@ -148,7 +148,7 @@ impl Home {
 
     pub(super) fn prepared(
         self,
-        file: NodeFile,
+        file: NodeConfig,
         note: String,
         ports: Vec<TcpListener>,
     ) -> PreparedNode {

@@ -12,10 +12,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
-use quorate_node::config::{AuthorityConfig, Engine, NodeConfig, NodeFile, Peer};
-use quorate_protocol::{FeatureLevel, NodeId};
+use quorate_node::config::{AuthorityConfig, Engine, NodeConfig, Peer};
+use quorate_protocol::NodeId;
 use quorate_tls::{Authority, Credentials, Fingerprint, Tls};
-use quorate_tools::{login, status};
+use quorate_tools::login;
 use serde_json::{Value as Json, json};
 
 use super::addresses::{Listens, everywhere, known_as, reserve};
@@ -31,7 +31,6 @@ use crate::{clock, node, tcp};
 
 /// Nodes dial a silent peer at least once a second.
 const DIALS: Duration = Duration::from_millis(1500);
-const LOOK: Duration = Duration::from_millis(20);
 
 /// `quorate init`.
 #[derive(Debug, ClapArgs)]
@@ -50,7 +49,7 @@ pub(crate) struct Args {
 
 /// A cluster that has been founded.
 pub(super) struct Founded {
-    pub(super) file: NodeFile,
+    pub(super) file: NodeConfig,
     pub(super) ports: Vec<TcpListener>,
     /// The URL of the default user, and that of a token.
     urls: [NodeUrl; 2],
@@ -99,22 +98,25 @@ fn found_alone(args: &Args, home: &Home, former: Option<NodeConfig>) -> Result<F
         [listens.listen_peer, listens.listen_resp].map(|at| known_as(place, at, own));
     let mut file = first_file(home, listens, (peer?, resp?))?;
     if let Some(former) = former {
-        let NodeConfig { listen_resp, listen_peer, listen_debug, tls, mut nodes, .. } = file.config;
+        let NodeConfig {
+            listen_resp, listen_peer, listen_debug, tls, mut nodes, authority, ..
+        } = file;
         nodes[0].node = former.node;
-        file.config = NodeConfig {
+        file = NodeConfig {
             bootstrap: false,
             listen_resp,
             listen_peer,
             listen_debug,
             tls,
             nodes,
+            authority,
             ..former
         };
     }
-    file.config.engine = engine.unwrap_or(file.config.engine);
-    file.extras.zone.clone_from(&place.zone);
-    file.extras.values_on_disk |= place.values_on_disk;
-    if let (Some(authority), Some(seconds)) = (&mut file.extras.authority, certificate_seconds) {
+    file.engine = engine.unwrap_or(file.engine);
+    file.zone.clone_from(&place.zone);
+    file.values_on_disk |= place.values_on_disk;
+    if let (Some(authority), Some(seconds)) = (&mut file.authority, certificate_seconds) {
         authority.lifetime_s = (*seconds).into();
     }
     found(home, file, ports, &[])
@@ -143,7 +145,7 @@ pub(super) fn first_file(
     home: &Home,
     listens: Listens,
     (peer, resp): (String, String),
-) -> Result<NodeFile, Failure> {
+) -> Result<NodeConfig, Failure> {
     let Listens { listen_resp, listen_peer, listen_debug } = listens;
     let text = format!(
         "cluster_id = 'quorate-{:08x}'\nnode = 1\ndir = ''\nnodes = []\nlisten_resp = '{listen_resp}'\n\
@@ -151,15 +153,15 @@ pub(super) fn first_file(
          tls = {{ ca = '', nodes = 'require' }}",
         random()? as u32
     );
-    let mut file = NodeFile::of_toml(&text).map_err(Failure::refused)?;
-    file.config.dir.clone_from(&home.data);
-    file.config.nodes.push(Peer { node: 1, peer, resp, joined: false });
+    let mut file = NodeConfig::of_toml(&text).map_err(Failure::refused)?;
+    file.dir.clone_from(&home.data);
+    file.nodes.push(Peer { node: 1, peer, resp, joined: false });
     let [ca, ca_key, certificate, key] =
         ["ca.crt", "ca.key", "n1.crt", "n1.key"].map(|it| home.certs.join(it));
-    if let Some(tls) = &mut file.config.tls {
+    if let Some(tls) = &mut file.tls {
         match ca.exists() && !ca_key.exists() {
             true => (tls.certificate, tls.key) = (certificate, key),
-            false => file.extras.authority = Some(AuthorityConfig::new(ca_key)),
+            false => file.authority = Some(AuthorityConfig::new(ca_key)),
         }
         tls.ca = ca;
     }
@@ -167,11 +169,11 @@ pub(super) fn first_file(
 }
 
 /// Creates the CA if there is none. Checks that it works for the node at `host`, and returns its fingerprint.
-fn authority(home: &Home, file: &NodeFile, host: &str) -> Result<Fingerprint, Failure> {
-    let (node, tls) = (NodeId(file.config.node), file.config.tls.as_ref());
+fn authority(home: &Home, file: &NodeConfig, host: &str) -> Result<Fingerprint, Failure> {
+    let (node, tls) = (NodeId(file.node), file.tls.as_ref());
     let tls = tls.ok_or(Failure::usage("a new cluster needs [tls]"))?;
     let read = |path| fs::read(path).map_err(|error| disk(path, &error));
-    let (certificate, key) = match &file.extras.authority {
+    let (certificate, key) = match &file.authority {
         None => (read(&tls.certificate)?, read(&tls.key)?),
         Some(own) => {
             if !tls.ca.exists() {
@@ -201,12 +203,12 @@ fn authority(home: &Home, file: &NodeFile, host: &str) -> Result<Fingerprint, Fa
 /// Founds the cluster of `file`, and saves that. `users` are further ones, each as the words after `ACL SETUSER`.
 pub(super) fn found(
     home: &Home,
-    file: NodeFile,
+    file: NodeConfig,
     ports: Vec<TcpListener>,
     users: &[Vec<String>],
 ) -> Result<Founded, Failure> {
     file.check().map_err(Failure::usage)?;
-    let address = file.config.nodes[0].resp.clone();
+    let address = file.nodes[0].resp.clone();
     let host = address.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
     let own = NodeUrl::new(address.clone(), Trust::Pinned(authority(home, &file, host)?));
     let any = (Ipv4Addr::LOCALHOST, 0).into();
@@ -216,10 +218,13 @@ pub(super) fn found(
         listen_resp,
         listen_peer,
         listen_debug,
+        listen_sentinel: None,
         tls: None,
-        ..file.config.clone()
+        authority: None,
+        archive: None,
+        ..file.clone()
     };
-    home.save(FOUNDING, &NodeConfig { listen_sentinel: None, ..first }.into())?;
+    home.save(FOUNDING, &first)?;
     // The package's store may have the password of an interrupted attempt.
     let saved =
         fs::read_to_string(home.dir.join(URL)).ok().and_then(|url| url.parse::<NodeUrl>().ok());
@@ -262,9 +267,9 @@ fn run_privately<T>(
     let mut child = child.map_err(|error| failed(&error))?;
     let line = child.stdout.as_mut().and_then(|out| BufReader::new(out).lines().next()?.ok());
     let ready: Json = serde_json::from_str(&line.unwrap_or_default()).unwrap_or_default();
-    let done = match (ready["resp"].as_str(), ready["debug"].as_str()) {
-        (Some(resp), Some(debug)) => await_users(debug)
-            .and_then(|()| Client::plain(resp, LIMIT).map_err(|error| failed(&error)))
+    let done = match ready["resp"].as_str() {
+        Some(resp) => Client::plain(resp, LIMIT)
+            .map_err(|error| failed(&error))
             .and_then(|mut node| work(&mut node)),
         _ => Err(failed(&ready["error"].as_str().unwrap_or("see above"))),
     };
@@ -274,24 +279,10 @@ fn run_privately<T>(
     done
 }
 
-/// Waits until a new store has the feature level of users.
-fn await_users(debug: &str) -> Done {
-    let begun = clock::now();
-    while !status::ask(debug).is_ok_and(|status| status.feature_level > FeatureLevel::FIRST) {
-        if begun.elapsed() > LIMIT {
-            return Err(Failure::refused(
-                "the store stays at feature level 0, which has no passwords",
-            ));
-        }
-        clock::pause(LOOK);
-    }
-    Ok(())
-}
-
 impl Founded {
     /// Says what to do next.
     pub(super) fn instructions(&self, home: &Home, json: bool) -> String {
-        let ([url, token], cluster) = (&self.urls, &self.file.config.cluster_id);
+        let ([url, token], cluster) = (&self.urls, &self.file.cluster_id);
         if json {
             let (url, join) = (url.to_string(), token.to_string());
             return json!({ "event": "founded", "cluster": cluster, "url": url, "join": join })
@@ -301,10 +292,10 @@ impl Founded {
             "The cluster {cluster} is founded. Within a day, run this on each further machine{}:\n\n  {}{}{}\n\n\
              With this, the commands of quorate reach it from any machine. It has the password, as has {}:\n\n  \
              export QUORATE_URL={}\n",
-            if self.file.extras.zone.is_some() { ", with its zone" } else { "" },
+            if self.file.zone.is_some() { ", with its zone" } else { "" },
             if home.owner.is_some() { "sudo " } else { "" },
             token::line(token),
-            if self.file.extras.zone.is_some() { " --zone ZONE" } else { "" },
+            if self.file.zone.is_some() { " --zone ZONE" } else { "" },
             home.dir.join(URL).display(),
             token::quoted(url),
         )

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use clap::Args as ClapArgs;
 use quorate_client::{ErrorCode, Value};
-use quorate_node::config::{Enrollment, NodeConfig, NodeFile, TlsConfig};
+use quorate_node::config::{Enrollment, NodeConfig, TlsConfig};
 use quorate_node::peer_directory::saved_address;
 use quorate_tls::Fingerprint;
 use serde::{Deserialize, Serialize};
@@ -82,12 +82,12 @@ fn prepare(
 /// Saves the configuration of a node that has its number.
 pub(super) fn finish(
     home: Home,
-    file: NodeFile,
+    file: NodeConfig,
     ports: Vec<TcpListener>,
 ) -> Result<PreparedNode, Failure> {
     home.save(CONFIG, &file)?;
     home.forget(JOINING);
-    let NodeConfig { cluster_id, node, .. } = &file.config;
+    let NodeConfig { cluster_id, node, .. } = &file;
     let note = format!("joins {cluster_id} as node {node}, in {}", home.dir.display());
     Ok(home.prepared(file, note, ports))
 }
@@ -98,7 +98,7 @@ pub(super) fn enroll(
     place: &Place,
     via: &str,
     listen: fn(IpAddr) -> IpAddr,
-) -> Result<(NodeFile, Vec<TcpListener>), Failure> {
+) -> Result<(NodeConfig, Vec<TcpListener>), Failure> {
     let ca = home.certs.join("ca.crt");
     if ca.exists() {
         encryption::trust(Some(ca)).map_err(Failure::usage)?;
@@ -112,18 +112,12 @@ pub(super) fn enroll(
     let [peer, client] = [listen_peer, listen_resp].map(|at| known_as(place, at, || Ok(ip)));
     let client = client?;
     let enrollment = ask(via, [&format!("{ticket:016x}"), &peer?, &client])?;
-    let mut file = NodeFile::of_toml(&enrollment.settings).map_err(|error| {
+    let mut file = NodeConfig::of_toml(&enrollment.settings).map_err(|error| {
         Failure::refused(format!("{via} sent settings of another version: {error}"))
     })?;
-    file.config = NodeConfig {
-        dir: home.data.clone(),
-        listen_resp,
-        listen_peer,
-        listen_debug,
-        ..file.config
-    };
-    file.extras.zone.clone_from(&place.zone);
-    file.extras.values_on_disk |= place.values_on_disk;
+    file = NodeConfig { dir: home.data.clone(), listen_resp, listen_peer, listen_debug, ..file };
+    file.zone.clone_from(&place.zone);
+    file.values_on_disk |= place.values_on_disk;
     take_certificates(home, &mut file, &enrollment, client.rsplit_once(':').unwrap_or_default().0)?;
     file.check()
         .map_err(|error| Failure::refused(format!("{via} sent invalid settings: {error}")))?;
@@ -131,17 +125,15 @@ pub(super) fn enroll(
 }
 
 /// Saves the cluster's CA, and points the TLS settings at this node's files.
-fn take_certificates(home: &Home, file: &mut NodeFile, sent: &Enrollment, host: &str) -> Done {
-    let (number, Some(TlsConfig { ca, certificate, key, .. })) =
-        (file.config.node, &mut file.config.tls)
-    else {
+fn take_certificates(home: &Home, file: &mut NodeConfig, sent: &Enrollment, host: &str) -> Done {
+    let (number, Some(TlsConfig { ca, certificate, key, .. })) = (file.node, &mut file.tls) else {
         return Ok(());
     };
     *ca = home.certs.join("ca.crt");
     if let Some(pem) = sent.ca.as_ref().filter(|_| sent.ca_key.is_some() || !ca.exists()) {
         home.write(ca, pem.as_bytes(), Readers::All)?;
     }
-    if let (Some(authority), Some(pem)) = (&mut file.extras.authority, &sent.ca_key) {
+    if let (Some(authority), Some(pem)) = (&mut file.authority, &sent.ca_key) {
         authority.key = home.certs.join("ca.key");
         return home.write(&authority.key, pem.as_bytes(), Readers::Node);
     }
@@ -162,11 +154,11 @@ pub(super) fn resume(
     home: Home,
     place: &Place,
     via: Option<&str>,
-    mut file: NodeFile,
+    mut file: NodeConfig,
 ) -> Result<PreparedNode, Failure> {
     via.map_or(Ok(()), |via| same_cluster(via, &file, &home.dir))?;
     let (before, mut ports) = (file.clone(), Vec::new());
-    let (config, next) = (&before.config, &mut file.config);
+    let (config, next) = (&before, &mut file);
     for (flag, wanted, now) in [
         ("--listen-resp", place.listen_resp, &mut next.listen_resp),
         ("--listen-peer", place.listen_peer, &mut next.listen_peer),
@@ -208,8 +200,8 @@ pub(super) fn resume(
             }
         }
     }
-    file.extras.zone = place.zone.clone().or(file.extras.zone);
-    file.extras.values_on_disk |= place.values_on_disk;
+    file.zone = place.zone.clone().or(file.zone);
+    file.values_on_disk |= place.values_on_disk;
     if file != before {
         home.save(CONFIG, &file)?;
     }
@@ -239,10 +231,10 @@ fn locate(via: &str, node: u32, peer: &str, resp: &str) -> Result<(), Failure> {
 }
 
 /// Checks that the directory belongs to the cluster of the URL's CA, and of the node at the address, if that answers.
-fn same_cluster(via: &str, NodeFile { config, extras, .. }: &NodeFile, dir: &Path) -> Done {
+fn same_cluster(via: &str, config: &NodeConfig, dir: &Path) -> Done {
     let fingerprints = |path| Fingerprint::of_pem(&fs::read(path).ok()?).ok();
     // After a rotation, the key's file has certificates, and the URL may name any earlier CA.
-    let is_rotated = extras.authority.as_ref().is_some_and(|it| fingerprints(&it.key).is_some());
+    let is_rotated = config.authority.as_ref().is_some_and(|it| fingerprints(&it.key).is_some());
     let is_same = match NodeUrl::current().map(|url| url.trust) {
         Some(Trust::Pinned(ca)) if !is_rotated => config.tls.as_ref().is_some_and(|tls| {
             // The node itself reports an unusable file.
@@ -297,9 +289,8 @@ fn ask(via: &str, request: [&str; 3]) -> Result<Enrollment, Failure> {
         let words = Vec::from_iter(["MEMBERS", how].into_iter().chain(request).map(str::as_bytes));
         Client::connect(via, LIMIT).and_then(|mut node| node.ask(&words))
     };
-    // An older cluster has only JOIN, and a user may have the right to it alone.
-    let lacks =
-        |text: &str| text.starts_with("ERR unknown subcommand") || text.starts_with("NOPERM");
+    // A user may have the right to JOIN alone.
+    let lacks = |text: &str| text.starts_with("NOPERM");
     let has_token = token::is_in_use();
     let enrolled = (has_token || encryption::config().is_some()).then(|| send("ENROLL"));
     let enrolled =

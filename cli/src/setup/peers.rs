@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_node::config::{NodeConfig, Peer};
 use quorate_node::peer_directory::load;
 use quorate_persistence::RealDisk;
-use quorate_tools::internal::write_file;
+use quorate_persistence::write_file;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;

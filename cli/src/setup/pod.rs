@@ -12,7 +12,7 @@ use std::{env, fs};
 
 use clap::{Args as ClapArgs, Subcommand};
 use quorate_client::Value;
-use quorate_node::config::{Engine, NodeConfig, NodeFile};
+use quorate_node::config::{Engine, NodeConfig};
 use quorate_tools::kubernetes::Pod;
 use quorate_tools::status::ask_local;
 use tokio::signal::unix::{SignalKind, signal};
@@ -119,19 +119,18 @@ fn serve(pod: &Pod, engine: Engine, running: &node::Running) -> Done {
         *LISTENS,
         (address(LISTENS.listen_peer), address(LISTENS.listen_resp)),
     )?;
-    plain.extras.authority.iter_mut().for_each(|authority| authority.hosts = pod.service_names());
+    plain.authority.iter_mut().for_each(|authority| authority.hosts = pod.service_names());
     let settings = env::var("QUORATE_SETTINGS").unwrap_or_default();
     let mut first = plain.with(&settings).map_err(Failure::usage)?;
-    first.config.engine = engine;
+    first.engine = engine;
     let saved =
         home.read()?.map_or_else(|| unless_stopped(|| enter(pod, &home, &place, first))?, Ok)?;
     // The volume gives the node its identity, and the chart all other settings.
-    let NodeConfig { cluster_id, node, engine, nodes, .. } = saved.config;
-    let mut file = plain;
-    file.config = NodeConfig { cluster_id, node, engine, nodes, ..file.config };
-    file.extras.zone = pod.zone().unwrap_or_else(|error| {
+    let NodeConfig { cluster_id, node, engine, nodes, zone, .. } = saved;
+    let mut file = NodeConfig { cluster_id, node, engine, nodes, ..plain };
+    file.zone = pod.zone().unwrap_or_else(|error| {
         tell(&mut String::new(), format!("the zone stays as it was, since {error}"));
-        saved.extras.zone
+        zone
     });
     let file = file.with(&settings).map_err(Failure::usage)?;
     home.save(CONFIG, &file)?;
@@ -233,7 +232,7 @@ fn find_others(pod: &Pod, last: &mut String) -> Vec<String> {
 }
 
 /// Joins the cluster, or founds it with the configuration `first`.
-fn enter(pod: &Pod, home: &Home, place: &Place, first: NodeFile) -> Result<NodeFile, Failure> {
+fn enter(pod: &Pod, home: &Home, place: &Place, first: NodeConfig) -> Result<NodeConfig, Failure> {
     // An attempt to found that was interrupted has never served a client.
     home.delete_data()?;
     let (mut waits, mut refusal) = (String::new(), String::new());

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_node::config::{NodeConfig, NodeFile};
+use quorate_node::config::NodeConfig;
 use quorate_tools::doctor::INSTALLED;
 use quorate_tools::status::{Status, ask_local};
 use serde_json::json;
@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(100);
 /// The package's service.
 pub(super) struct Service {
     home: Home,
-    file: NodeFile,
+    file: NodeConfig,
 }
 
 fn systemctl(verb: &str) -> Done {
@@ -85,8 +85,8 @@ impl Service {
                 "run this with sudo to set up the package's service, or name a --dir",
             ));
         }
-        let file = NodeFile::read(installed).map_err(Failure::usage)?;
-        let (dir, data) = (installed.with_file_name(""), file.config.dir.clone());
+        let file = NodeConfig::read(installed).map_err(Failure::usage)?;
+        let (dir, data) = (installed.with_file_name(""), file.dir.clone());
         let owner = fs::metadata(&data).map_err(|error| disk(&data, &error))?;
         let certs = absolute(place.certs.as_ref().unwrap_or(&dir))?;
         let home = Home { dir, certs, data, owner: Some((owner.uid(), owner.gid())), lock: None };
@@ -95,7 +95,7 @@ impl Service {
 
     /// Whether the node is still the lone one that the installation has started.
     fn is_as_installed(&self) -> bool {
-        let NodeConfig { tls, nodes, listen_peer, .. } = &self.file.config;
+        let NodeConfig { tls, nodes, listen_peer, .. } = &self.file;
         tls.is_none() && nodes.len() == 1 && listen_peer.ip().is_loopback()
     }
 
@@ -111,9 +111,9 @@ impl Service {
             )));
         }
         let (config, text) = while_stopped(|| {
-            let founded = found(&self.home, self.file.config)?;
+            let founded = found(&self.home, self.file)?;
             let text = founded.instructions(&self.home, json);
-            Ok((founded.file.config, text))
+            Ok((founded.file, text))
         })?;
         let _ = say(&text);
         report(&config, json)
@@ -125,7 +125,7 @@ impl Service {
         let Service { home, file } = self;
         if is_new {
             systemctl("start")?;
-            let own = await_status(&file.config, |now| now.ready);
+            let own = await_status(&file, |now| now.ready);
             if !own.is_some_and(|own| own.groups.iter().all(|group| group.status.size.0 == 0)) {
                 return Err(Failure::refused(format!(
                     "the store in {} may have keys, which joining would delete. Save them with `quorate backup`, and run FLUSHALL",
@@ -135,11 +135,11 @@ impl Service {
         }
         let config = while_stopped(|| {
             if !is_new {
-                return Ok(join::resume(home, place, Some(via), file)?.file.config);
+                return Ok(join::resume(home, place, Some(via), file)?.file);
             }
             let (file, ports) = join::enroll(&home, place, via, everywhere)?;
             home.delete_data()?;
-            Ok(join::finish(home, file, ports)?.file.config)
+            Ok(join::finish(home, file, ports)?.file)
         })?;
         report(&config, json)
     }

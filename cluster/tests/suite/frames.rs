@@ -197,7 +197,7 @@ fn malformed_frames_get_specific_errors() {
     }
     let foreign = opening(1, *b"HTTP", Protocol::NEWEST.0, &[]);
     assert_eq!(decode_body(&foreign), Err(FrameError::Magic(*b"HTTP")));
-    for version in [0, Protocol::NEWEST.0 + 1, u16::MAX] {
+    for version in [Protocol::NEWEST.0 + 1, u16::MAX] {
         for kind in [1, 2] {
             let newer = opening(kind, MAGIC, version, b"whatever that version says");
             assert_eq!(decode_body(&newer), Err(FrameError::Version(version)));
@@ -261,25 +261,14 @@ fn envelope_length_matches_its_frame_header() {
     assert_eq!(bytes.len(), 4 + envelope_length(&envelope));
 }
 
-/// In protocol 6, Hello and Welcome lack the field for the sender's newest protocol.
 #[test]
-fn handshake_is_compatible_with_protocol_6_in_both_directions() {
-    use serde::{Deserialize, Serialize};
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Hello6 {
-        cluster_id: String,
-        from: Member,
-        founder: bool,
-        to: NodeId,
-    }
-    let Hello { cluster_id, from, founder, to, .. } = hello();
-    let theirs = Hello6 { cluster_id, from, founder, to };
-    let body = opening(1, MAGIC, 6, &rmp_serde::to_vec(&theirs).unwrap());
+fn handshake_is_compatible_with_the_last_release_and_no_older_one() {
+    let [last, older] = [Protocol::OLDEST, Protocol(Protocol::OLDEST.0 - 1)].map(|protocol| {
+        let mut bytes = vec![];
+        encode_hello(&Hello { protocol, ..hello() }, &mut bytes);
+        bytes.split_off(4)
+    });
     let heard = Hello { protocol: Protocol::OLDEST, ..hello() };
-    assert_eq!(decode_body(&body), Ok(Frame::Hello(heard)));
-    let mut ours = vec![];
-    encode_hello(&hello(), &mut ours);
-    // Length, kind, magic.
-    assert_eq!(ours[9..11], 6_u16.to_le_bytes());
-    assert_eq!(rmp_serde::from_slice::<Hello6>(&ours[11..]).unwrap(), theirs);
+    assert_eq!(decode_body(&last), Ok(Frame::Hello(heard)));
+    assert_eq!(decode_body(&older), Err(FrameError::Version(24)));
 }

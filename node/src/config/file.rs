@@ -1,4 +1,4 @@
-//! A whole `node.toml`. Programs build a [`NodeConfig`] field by field, so newer keys stand beside it.
+//! Reads and writes a `node.toml`, and checks its keys about certificates.
 
 use std::{
     fs, io,
@@ -6,9 +6,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use toml::de::{DeTable, Deserializer};
 
-pub use super::archive::ArchiveConfig;
 use super::{ConfigError, NodeConfig, TlsConfig, is_unset};
 
 /// The maximum length of a zone's name, as for a label of Kubernetes.
@@ -16,39 +14,6 @@ const ZONE_BYTES_MAX: usize = 63;
 const DAY_S: u64 = 24 * 60 * 60;
 /// The range of `lifetime_s`.
 const LIFETIMES_S: std::ops::RangeInclusive<u64> = 10..=3650 * DAY_S;
-
-/// All that a `node.toml` holds.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct NodeFile {
-    /// The keys that every release knows.
-    #[serde(flatten)]
-    pub config: NodeConfig,
-    /// The others.
-    #[serde(flatten)]
-    pub extras: Extras,
-}
-
-/// The keys of a `node.toml` that [`NodeConfig`] lacks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Extras {
-    /// The node's zone. The store keeps a group's replicas in different zones.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub zone: Option<String>,
-    /// The memory by which the node gets its share of the data. Defaults to that of its machine or control group.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub memory_bytes: Option<u64>,
-    /// Whether the node drops values from memory once its snapshot files have them.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub values_on_disk: bool,
-    /// Lets the node issue and renew its own certificate.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub authority: Option<AuthorityConfig>,
-    /// Makes the node start the store's archive, as `quorate archive start` does.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub archive: Option<ArchiveConfig>,
-}
 
 /// How a node issues its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +53,7 @@ pub struct Enrollment {
     pub ca_key: Option<String>,
 }
 
-/// Expands a leading `~/` as a shell does, unless an older version has created the literal path.
+/// Expands a leading `~/` as a shell does, unless the literal path exists.
 fn in_home(path: PathBuf, home: Option<PathBuf>) -> PathBuf {
     match (path.strip_prefix("~"), home) {
         (Ok(rest), Some(home)) if !path.exists() => home.join(rest),
@@ -96,18 +61,12 @@ fn in_home(path: PathBuf, home: Option<PathBuf>) -> PathBuf {
     }
 }
 
-impl From<NodeConfig> for NodeFile {
-    fn from(config: NodeConfig) -> NodeFile {
-        NodeFile { config, extras: Extras::default() }
-    }
-}
-
-impl NodeFile {
+impl NodeConfig {
     /// Reads and validates a file.
     ///
     /// # Errors
     /// The file is unreadable, malformed or invalid.
-    pub fn read(path: &Path) -> Result<NodeFile, ConfigError> {
+    pub fn read(path: &Path) -> Result<NodeConfig, ConfigError> {
         let unreadable = |error| ConfigError::Unreadable(path.into(), error);
         // UTF-16 without a byte order mark is valid UTF-8, with a zero beside each letter.
         let text = String::from_utf8(fs::read(path).map_err(unreadable)?)
@@ -117,13 +76,13 @@ impl NodeFile {
         let text = text.ok_or_else(|| {
             unreadable(io::Error::new(io::ErrorKind::InvalidData, other_encoding))
         })?;
-        let mut file =
-            parse(&text).map_err(|error| ConfigError::Malformed(path.into(), Box::new(error)))?;
-        let NodeConfig { dir, log_file, tls, .. } = &mut file.config;
+        let mut file: NodeConfig = toml::from_str(&text)
+            .map_err(|error| ConfigError::Malformed(path.into(), Box::new(error)))?;
+        let NodeConfig { dir, log_file, tls, authority, .. } = &mut file;
         let tls = tls
             .iter_mut()
             .flat_map(|TlsConfig { ca, certificate, key, .. }| [ca, certificate, key]);
-        let authority = file.extras.authority.iter_mut().map(|authority| &mut authority.key);
+        let authority = authority.iter_mut().map(|authority| &mut authority.key);
         for path in [dir].into_iter().chain(log_file).chain(tls).chain(authority) {
             *path = in_home(std::mem::take(path), std::env::var_os("HOME").map(PathBuf::from));
         }
@@ -135,14 +94,14 @@ impl NodeFile {
     ///
     /// # Errors
     /// The text is malformed.
-    pub fn of_toml(text: &str) -> Result<NodeFile, ConfigError> {
-        parse(text).map_err(invalid)
+    pub fn of_toml(text: &str) -> Result<NodeConfig, ConfigError> {
+        toml::from_str(text).map_err(invalid)
     }
 
-    /// Returns the text that [`NodeFile::read`] understands.
+    /// Returns the text that [`NodeConfig::read`] understands.
     ///
     /// # Errors
-    /// Never for a file that passes [`NodeFile::check`] and whose paths are UTF-8.
+    /// Never for a file that passes [`NodeConfig::check`] and whose paths are UTF-8.
     pub fn to_toml(&self) -> Result<String, ConfigError> {
         toml::to_string(self).map_err(invalid)
     }
@@ -151,7 +110,7 @@ impl NodeFile {
     ///
     /// # Errors
     /// The changes are malformed, or the result is invalid.
-    pub fn with(&self, changes: &str) -> Result<NodeFile, ConfigError> {
+    pub fn with(&self, changes: &str) -> Result<NodeConfig, ConfigError> {
         let mut table: toml::Table = self.to_toml()?.parse().map_err(invalid)?;
         for (key, value) in changes.parse::<toml::Table>().map_err(invalid)? {
             match (table.get_mut(&key), value) {
@@ -159,27 +118,14 @@ impl NodeFile {
                 (_, value) => _ = table.insert(key, value),
             }
         }
-        let file = NodeFile::of_toml(&table.to_string())?;
+        let file = NodeConfig::of_toml(&table.to_string())?;
         file.check().map(|()| file)
     }
 
-    /// Validates the file.
-    ///
-    /// # Errors
-    /// Returns the first invalid value and how to fix it.
-    pub fn check(&self) -> Result<(), ConfigError> {
-        self.config.check()?;
-        let Extras { zone, memory_bytes, authority, archive: _, values_on_disk: _ } = &self.extras;
-        zone.as_deref().map_or(Ok(()), Extras::check_zone)?;
-        if *memory_bytes == Some(0) {
-            return Err(invalid("`memory_bytes` = 0; remove it, or write the node's memory"));
-        }
-        let files = self
-            .config
-            .tls
-            .as_ref()
-            .map(|tls| [&tls.certificate, &tls.key].map(|it| !is_unset(it)));
-        match (files, authority) {
+    pub(super) fn check_certificate(&self) -> Result<(), ConfigError> {
+        let files =
+            self.tls.as_ref().map(|tls| [&tls.certificate, &tls.key].map(|it| !is_unset(it)));
+        match (files, &self.authority) {
             (Some([true, true]) | None, None) => Ok(()),
             (Some(_), None) => {
                 Err(invalid("[tls] needs `certificate` and `key`, or an [authority]"))
@@ -194,11 +140,6 @@ impl NodeFile {
             )),
         }
     }
-}
-
-impl Extras {
-    /// The keys at the top of the file.
-    pub const KEYS: &[&str] = &["zone", "memory_bytes", "values_on_disk", "authority", "archive"];
 
     /// Validates the name of a zone.
     ///
@@ -213,18 +154,6 @@ impl Extras {
 
 fn invalid(why: impl ToString) -> ConfigError {
     ConfigError::Invalid(why.to_string())
-}
-
-fn parse(text: &str) -> Result<NodeFile, toml::de::Error> {
-    let (extras, mut table) = (toml::from_str(text)?, DeTable::parse(text)?);
-    for key in Extras::KEYS {
-        table.get_mut().remove(*key);
-    }
-    let config = NodeConfig::deserialize(Deserializer::from(table)).map_err(|mut error| {
-        error.set_input(Some(text));
-        error
-    })?;
-    Ok(NodeFile { config, extras })
 }
 
 #[cfg(test)]
@@ -244,23 +173,24 @@ mod tests {
     }
 
     #[test]
-    fn newer_keys_are_written_only_if_they_are_set() {
-        let plain = NodeFile::of_toml(PLAIN).unwrap();
-        assert_eq!(plain.to_toml().unwrap(), plain.config.to_toml().unwrap());
+    fn optional_keys_are_written_only_if_they_are_set() {
+        let plain = NodeConfig::of_toml(PLAIN).unwrap();
+        assert!(!plain.to_toml().unwrap().contains("zone"));
         let full =
             plain.with("zone = 'a'\nmemory_bytes = 7\ntls.ca = 'ca'\nauthority.key = 'k'").unwrap();
         let full = full.with("tls.nodes = 'require'").unwrap();
-        assert_eq!(NodeFile::of_toml(&full.to_toml().unwrap()).unwrap(), full);
-        assert_eq!(full.extras.zone.as_deref(), Some("a"));
+        assert_eq!(NodeConfig::of_toml(&full.to_toml().unwrap()).unwrap(), full);
+        assert_eq!(full.zone.as_deref(), Some("a"));
     }
 
     #[test]
     fn wrong_keys_are_named() {
-        let plain = NodeFile::of_toml(PLAIN).unwrap();
+        let plain = NodeConfig::of_toml(PLAIN).unwrap();
         for (changes, part) in [
             ("zone = 'a b'", "one word"),
             ("zone = 1", "zone = 1"),
             ("zones = 'a'", "zones = "),
+            ("feature_level_max = 12", "Set it to 13"),
             ("memory_bytes = 0", "memory_bytes"),
             ("tls.ca = 'ca'", "`certificate`"),
             ("authority.key = 'k'", "needs [tls]"),

@@ -10,15 +10,12 @@
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
-use quorate_clerk::{CallOutcomes, Message as ToClerk, Outcome};
-use quorate_gateway::{ArchiveCall, GroupMembers, Manage, Managed, MemberView};
+use quorate_clerk::{CallOutcomes, Message as ToClerk, Order, Outcome};
+use quorate_gateway::{ArchiveCall, GroupMembers, Manage, MemberView, MembershipOutcome};
 use quorate_kvserver::Op;
 use quorate_membership::{ChangeOutcome, Message as ToMembership};
 use quorate_placement::{Message as ToPlacement, Placer, Progress, SHARDS};
-use quorate_protocol::{
-    Address, Change, Configuration, FeatureLevel, GroupId, Name, NodeId, Protocol,
-};
-use quorate_rsm::Status;
+use quorate_protocol::{Address, Change, Configuration, GroupId, Name, NodeId};
 use quorate_runtime::{Directory, Mailbox, Sender};
 use quorate_shardmaster::{Command, Configuration as Assignment, Plan, Refusal, Reply};
 use quorate_tls::Tls;
@@ -32,10 +29,10 @@ use tokio::{
 
 use crate::{
     ask::ask,
-    config::NodeFile,
+    config::NodeConfig,
     frontend::archive::ArchiveService,
     group::settings::{GROUP, MASTERS, first_stage},
-    host::{encryption::enrollment, links::Links},
+    host::encryption::enrollment,
     members::{reachable::Reachable, tracker::Members},
     replicas::{families::ChoiceError, set::Replicas, status},
 };
@@ -57,14 +54,13 @@ const CALLS_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) struct AdminService {
     pub(crate) me: Name,
-    pub(crate) file: NodeFile,
+    pub(crate) file: NodeConfig,
     pub(crate) tls: Option<Tls>,
     pub(crate) clerk: Mailbox<ToClerk>,
     pub(crate) memberships: Directory<ToMembership>,
     pub(crate) replicas: Replicas,
     pub(crate) placement: Mailbox<ToPlacement>,
     pub(crate) archive: ArchiveService,
-    pub(crate) links: Links,
     pub(crate) reachable: Reachable,
     pub(crate) members: Members,
     /// Serializes joins until the placement actor takes over, because each join counts the nodes
@@ -73,7 +69,7 @@ pub(crate) struct AdminService {
 }
 
 /// A call and its reply channel.
-type AdminCall = (Manage, Sender<Managed>);
+type AdminCall = (Manage, Sender<MembershipOutcome>);
 
 /// Creates the channel for calls.
 pub(crate) fn calls() -> (Sender<AdminCall>, UnboundedReceiver<AdminCall>) {
@@ -89,7 +85,7 @@ impl AdminService {
         while let Some((call, reply)) = calls.recv().await {
             if Rc::strong_count(&under_way) > CALLS_MAX {
                 let why = format!("{CALLS_MAX} membership requests are in progress: try again");
-                reply.send(self.me, Managed::Refused(why));
+                reply.send(self.me, MembershipOutcome::Refused(why));
                 continue;
             }
             let (admin, counted) = (self.clone(), under_way.clone());
@@ -101,19 +97,19 @@ impl AdminService {
         }
     }
 
-    async fn answer(&self, call: Manage) -> Managed {
+    async fn answer(&self, call: Manage) -> MembershipOutcome {
         match call {
-            Manage::Url => Managed::Done(self.url()),
+            Manage::Url => MembershipOutcome::Done(self.url()),
             Manage::Archive(ArchiveCall::Status) => self.archive.describe(),
             Manage::Archive(call) => match self.catch_up().await {
-                true => self.archive.change(&call, &self.replicas, self.me).await,
-                false => Managed::NoQuorum,
+                true => self.archive.change(&call, self.me).await,
+                false => MembershipOutcome::NoQuorum,
             },
             Manage::Enroll(ticket, address) => match self.execute(Manage::Join(ticket, address)).await {
-                Managed::Joined(number, _) => self.enrolled(number),
+                MembershipOutcome::Joined(number, _) => self.enrolled(number),
                 other => other,
             },
-            Manage::Join(..) if self.file.extras.authority.is_some() => Managed::Refused(
+            Manage::Join(..) if self.file.authority.is_some() => MembershipOutcome::Refused(
                 "this cluster issues its nodes' certificates: join it with the line that `quorate token create` prints".into(),
             ),
             call => self.execute(call).await,
@@ -129,26 +125,25 @@ impl AdminService {
     }
 
     /// The settings of a node that joins.
-    fn settings(&self, number: NodeId) -> NodeFile {
-        let config = self.members.peer_directory().settings(&self.file.config, number);
-        let mut file = NodeFile::from(config);
-        // Its share of the data may not fit its memory either.
-        file.extras.values_on_disk = self.file.extras.values_on_disk;
-        file
+    fn settings(&self, number: NodeId) -> NodeConfig {
+        self.members.peer_directory().settings(&self.file, number)
     }
 
-    fn enrolled(&self, number: NodeId) -> Managed {
+    fn enrolled(&self, number: NodeId) -> MembershipOutcome {
         let answer = enrollment(&self.file, self.settings(number))
             .inspect_err(|error| tracing::warn!("{error}"));
         let answer = answer.ok().and_then(|answer| serde_json::to_string(&answer).ok());
-        answer.map_or(Managed::Unknown, |answer| Managed::Joined(number, answer))
+        answer
+            .map_or(MembershipOutcome::Unknown, |answer| MembershipOutcome::Joined(number, answer))
     }
 
-    async fn execute(&self, call: Manage) -> Managed {
+    async fn execute(&self, call: Manage) -> MembershipOutcome {
         if let Manage::Checksum(group, from) = call {
             let asked = ask(|reply| self.replicas.checksum(group, from, reply, self.me));
             let checksum = timeout(CHECKSUM, asked).await.ok().flatten().flatten();
-            return Managed::Checksum(checksum.map(|checksum| (checksum.index, checksum.crc)));
+            return MembershipOutcome::Checksum(
+                checksum.map(|checksum| (checksum.index, checksum.crc)),
+            );
         }
         if call == Manage::List {
             // Without a majority the local view is used, since it shows the operator what is wrong.
@@ -161,33 +156,33 @@ impl AdminService {
                     self.catch_up().await;
                 }
             }
-            return Managed::Members(self.list().await);
+            return MembershipOutcome::Members(self.list().await);
         }
         if call == Manage::Placement {
-            return self.placement().await.map_or(Managed::NoPlacement, |progress| {
-                Managed::Placement(serde_json::to_string(&progress).unwrap_or_default())
+            return self.placement().await.map_or(MembershipOutcome::NoPlacement, |progress| {
+                MembershipOutcome::Placement(serde_json::to_string(&progress).unwrap_or_default())
             });
         }
         if !self.catch_up().await {
-            return Managed::NoQuorum;
+            return MembershipOutcome::NoQuorum;
         }
-        let limit = CHANGE.max(Duration::from_millis(self.file.config.request_deadline_ms));
+        let limit = CHANGE.max(Duration::from_millis(self.file.request_deadline_ms));
         match timeout(limit, self.manage(&call)).await {
             Ok(Ok(managed) | Err(managed)) => managed,
             Err(_) => self.unfinished(&call).await,
         }
     }
 
-    async fn manage(&self, call: &Manage) -> Result<Managed, Managed> {
+    async fn manage(&self, call: &Manage) -> Result<MembershipOutcome, MembershipOutcome> {
         if let Manage::Family(choice, patterns, unix_ms) = call {
             let chosen = self.replicas.choose((*choice, patterns), *unix_ms, self.me).await;
             self.placement.send(self.me, ToPlacement::Revised);
             return Ok(match chosen {
-                Ok(()) => Managed::Done(
+                Ok(()) => MembershipOutcome::Done(
                     Vec::from_iter(patterns.iter().map(ToString::to_string)).join(" "),
                 ),
-                Err(ChoiceError::Unknown) => Managed::Unknown,
-                Err(error) => Managed::Refused(error.to_string()),
+                Err(ChoiceError::Unknown) => MembershipOutcome::Unknown,
+                Err(error) => MembershipOutcome::Refused(error.to_string()),
             });
         }
         if let Manage::Keep(node) = call {
@@ -203,7 +198,7 @@ impl AdminService {
             _ => None,
         };
         let was_placed = self.is_placed();
-        if !was_placed && !self.needs_sharding(call).await? {
+        if !was_placed && !self.needs_sharding(call) {
             let change = self.change(call)?;
             let (now, before) = self.make(GROUP, &change).await?;
             // Another node may have sharded the store meanwhile. This group's members are then no
@@ -219,9 +214,9 @@ impl AdminService {
             let has_split = self.split_whole().await?;
             let members = self.members.peer_directory().newest().to_string();
             return Ok(if was_placed && !has_split {
-                Managed::AlreadySo(members)
+                MembershipOutcome::AlreadySo(members)
             } else {
-                Managed::Done(members)
+                MembershipOutcome::Done(members)
             });
         }
         let change = self.change(call)?;
@@ -245,78 +240,21 @@ impl AdminService {
     }
 
     /// Whether a call has to shard the store first.
-    async fn needs_sharding(&self, call: &Manage) -> Result<bool, Managed> {
-        let has_level = self.may_shard().await;
-        let machines = self.members.peer_directory().machines();
-        if !first_stage(&self.file.config).is_sharded() && *call != Manage::Divide {
-            let Manage::Join(ticket, _) = call else { return Ok(false) };
-            let is_new = self.members.peer_directory().newest().joined(*ticket).is_none();
-            // An even-sized group tolerates no more failures than the next smaller one, so it grows
-            // before the store is sharded.
-            let is_beyond = is_new && machines.len() >= 3 && machines.len() % 2 == 1;
-            let is_pinned =
-                self.file.config.feature_level_max.is_some_and(|most| most < FeatureLevel::GROWTH);
-            if !is_beyond || is_pinned && !has_level {
-                return Ok(false);
-            }
-            return self.await_level().await.map(|()| true);
+    fn needs_sharding(&self, call: &Manage) -> bool {
+        if first_stage(&self.file).is_sharded() || *call == Manage::Divide {
+            return true;
         }
-        // Some nodes of a sharded store may share no group with this one.
-        let is_new = |node: &NodeId| {
-            let protocol = self.links.get().and_then(|links| links.counters().of(*node).protocol());
-            *node == self.me.node || protocol.is_none_or(|protocol| protocol >= Protocol::GROWTH)
-        };
-        match has_level && machines.iter().all(is_new) {
-            true => Ok(true),
-            false => Err(self.refuse_for_level(format!(
-                "this needs feature level {} in all groups: upgrade all nodes, and see `quorate status`",
-                FeatureLevel::GROWTH
-            )).await),
-        }
-    }
-
-    /// Whether the groups of this node have the feature level that sharding needs.
-    async fn may_shard(&self) -> bool {
-        let groups = status::collect(&self.replicas, self.me).await.unwrap_or_default();
-        groups.iter().all(|group| group.status.feature_level >= FeatureLevel::GROWTH)
-    }
-
-    /// Waits for the feature level that sharding needs. A node that joined earlier would stay an
-    /// extra replica of all keys.
-    async fn await_level(&self) -> Result<(), Managed> {
-        let risen = async {
-            while !self.is_placed() && !self.may_shard().await {
-                sleep(LOOK).await;
-            }
-        };
-        if timeout(PREPARATION, risen).await.is_ok() {
-            return Ok(());
-        }
-        Err(self
-            .refuse_for_level(format!(
-                "a further node needs feature level {}: upgrade and start all nodes, and see `quorate status`. \
-                 `quorate members add` adds a node with all keys instead",
-                FeatureLevel::GROWTH
-            ))
-            .await)
-    }
-
-    /// Refuses with `why`. A replica that has just lost its disk does not know its group's level, which is said first.
-    async fn refuse_for_level(&self, why: String) -> Managed {
-        let groups = status::collect(&self.replicas, self.me).await.unwrap_or_default();
-        let is_blind = |status: &Status| status.applied == 0 || status.fetched.is_some();
-        Managed::Refused(match groups.iter().any(|group| is_blind(&group.status)) {
-            true => format!(
-                "{} may not have caught up yet: ask another node, or try again later. Otherwise {why}",
-                self.me.node
-            ),
-            false => why,
-        })
+        let Manage::Join(ticket, _) = call else { return false };
+        let known = self.members.peer_directory();
+        let machines = known.machines().len();
+        // An even-sized group tolerates no more failures than the next smaller one, so it grows
+        // before the store is sharded.
+        known.newest().joined(*ticket).is_none() && machines >= 3 && machines % 2 == 1
     }
 
     /// Makes the shardmaster's group responsible for the cluster's membership.
-    async fn shard(&self) -> Result<(), Managed> {
-        let (group, machines) = match first_stage(&self.file.config).is_sharded() {
+    async fn shard(&self) -> Result<(), MembershipOutcome> {
+        let (group, machines) = match first_stage(&self.file).is_sharded() {
             false => (GROUP, vec![]),
             true => {
                 let known = self.members.peer_directory();
@@ -330,10 +268,10 @@ impl AdminService {
     }
 
     /// Splits a store that has stayed in one shard. It then gets a group for each node. Returns whether it had one shard.
-    async fn split_whole(&self) -> Result<bool, Managed> {
+    async fn split_whole(&self) -> Result<bool, MembershipOutcome> {
         loop {
             let (plan, configuration) = self.plan().await?;
-            if configuration.shards() != 1 || first_stage(&self.file.config).is_sharded() {
+            if configuration.shards() != 1 || first_stage(&self.file).is_sharded() {
                 return Ok(false);
             }
             let next = Plan { number: plan.number + 1, is_splitting: true, ..Plan::clone(&plan) };
@@ -349,13 +287,13 @@ impl AdminService {
     }
 
     /// Moves the replicas away from a node. Waits for its removal, unless it is this node.
-    async fn drain(&self, node: NodeId) -> Result<Managed, Managed> {
+    async fn drain(&self, node: NodeId) -> Result<MembershipOutcome, MembershipOutcome> {
         self.revise(|plan, progress| {
             if plan.leaving.contains(&node) {
                 return Ok(());
             }
             plan.leaving.insert(node);
-            progress.objection_to_removing(node).map(Managed::Refused).map_or(Ok(()), Err)
+            progress.objection_to_removing(node).map(MembershipOutcome::Refused).map_or(Ok(()), Err)
         })
         .await?;
         // MEMBERSHIP-5. The removal now proceeds automatically, so no reply may report a failure.
@@ -363,13 +301,13 @@ impl AdminService {
             let now = self.members.peer_directory().newest().clone();
             if node == self.me.node {
                 // This node stops when it is removed, which may be at any moment.
-                return Ok(Managed::Leaving(now.to_string()));
+                return Ok(MembershipOutcome::Leaving(now.to_string()));
             }
             if now.member_at(node).is_none() && !now.is_joint() {
                 // MEMBERSHIP-3. Reply only once the remaining members no longer need the node.
                 return Ok(match self.make(MASTERS, &now.removal(node)).await {
-                    Ok((now, _)) => Managed::Done(now.to_string()),
-                    Err(_) => Managed::Leaving(now.to_string()),
+                    Ok((now, _)) => MembershipOutcome::Done(now.to_string()),
+                    Err(_) => MembershipOutcome::Leaving(now.to_string()),
                 });
             }
             sleep(LOOK).await;
@@ -377,24 +315,26 @@ impl AdminService {
     }
 
     /// Cancels a removal.
-    async fn keep(&self, node: NodeId) -> Result<Managed, Managed> {
+    async fn keep(&self, node: NodeId) -> Result<MembershipOutcome, MembershipOutcome> {
         let now = self.members.peer_directory().newest().clone();
         if now.member_at(node).is_none() {
-            return Err(Managed::Refused(format!("{node} is not a member; the members are {now}")));
+            return Err(MembershipOutcome::Refused(format!(
+                "{node} is not a member; the members are {now}"
+            )));
         }
         // The placement actor may already be removing the node, if it has no replicas left.
         let cancel = |plan: &mut Plan, _: &Progress| {
             let has_replicas = plan.groups.values().any(|group| group.nodes.contains(&node));
             match !plan.leaving.remove(&node) || has_replicas {
                 true => Ok(()),
-                false => Err(Managed::Refused(format!(
+                false => Err(MembershipOutcome::Refused(format!(
                     "{node} has given away its replicas, so its removal goes on"
                 ))),
             }
         };
         Ok(match self.is_placed() && self.revise(cancel).await? {
-            true => Managed::Done(now.to_string()),
-            false => Managed::AlreadySo(now.to_string()),
+            true => MembershipOutcome::Done(now.to_string()),
+            false => MembershipOutcome::AlreadySo(now.to_string()),
         })
     }
 
@@ -402,8 +342,8 @@ impl AdminService {
     /// checks. Returns whether the plan changed.
     async fn revise(
         &self,
-        change: impl Fn(&mut Plan, &Progress) -> Result<(), Managed>,
-    ) -> Result<bool, Managed> {
+        change: impl Fn(&mut Plan, &Progress) -> Result<(), MembershipOutcome>,
+    ) -> Result<bool, MembershipOutcome> {
         loop {
             let (before, configuration) = self.plan().await?;
             let (mut plan, mut progress) =
@@ -422,29 +362,35 @@ impl AdminService {
         }
     }
 
-    async fn plan(&self) -> Result<(Arc<Plan>, Arc<Assignment>), Managed> {
+    async fn plan(&self) -> Result<(Arc<Plan>, Arc<Assignment>), MembershipOutcome> {
         match self.administer(Command::Plan).await {
             Some(Outcome::Done(Reply::Plan(plan, configuration))) => Ok((plan, configuration)),
-            _ => Err(Managed::NoQuorum),
+            _ => Err(MembershipOutcome::NoQuorum),
         }
     }
 
     /// Replaces the plan. Returns false if it has changed since it was read.
-    async fn replace(&self, plan: Plan, configuration: Arc<Assignment>) -> Result<bool, Managed> {
+    async fn replace(
+        &self,
+        plan: Plan,
+        configuration: Arc<Assignment>,
+    ) -> Result<bool, MembershipOutcome> {
         match self.administer(Command::Revise { plan: plan.into(), configuration }).await {
             Some(Outcome::Done(Reply::Done { .. })) => Ok(true),
             Some(Outcome::Done(Reply::Refused(Refusal::Outdated))) => Ok(false),
-            Some(Outcome::Done(Reply::Refused(why))) => Err(Managed::Refused(why.to_string())),
-            _ => Err(Managed::Unknown),
+            Some(Outcome::Done(Reply::Refused(why))) => {
+                Err(MembershipOutcome::Refused(why.to_string()))
+            }
+            _ => Err(MembershipOutcome::Unknown),
         }
     }
 
     /// The reply to a call that has timed out.
-    async fn unfinished(&self, call: &Manage) -> Managed {
+    async fn unfinished(&self, call: &Manage) -> MembershipOutcome {
         let nodes = self.progress().await.unwrap_or_default().nodes;
         match nodes.iter().any(|one| one.leaving && *call == Manage::Remove(NodeId(one.node))) {
-            true => Managed::Leaving(self.members.peer_directory().newest().to_string()),
-            false => Managed::Unknown,
+            true => MembershipOutcome::Leaving(self.members.peer_directory().newest().to_string()),
+            false => MembershipOutcome::Unknown,
         }
     }
 
@@ -496,7 +442,7 @@ impl AdminService {
             );
         }
         let read = |reply| {
-            let ops = vec![(0, Op::count((0, 0)))];
+            let ops = vec![(0, Order::NONE, Op::count((0, 0)))];
             self.clerk.send(self.me, ToClerk::Submit { ops, reply });
         };
         let outcomes: Option<quorate_clerk::Outcomes> = ask(read).await;
@@ -505,10 +451,10 @@ impl AdminService {
     }
 
     /// The change that a call asks for.
-    fn change(&self, call: &Manage) -> Result<Change, Managed> {
+    fn change(&self, call: &Manage) -> Result<Change, MembershipOutcome> {
         let peer_directory = self.members.peer_directory();
         let now = peer_directory.newest();
-        let refused = |text: String| Err(Managed::Refused(text));
+        let refused = |text: String| Err(MembershipOutcome::Refused(text));
         let (own, wanted) = match call {
             Manage::Join(ticket, address) => (now.joined(*ticket), Some(address)),
             Manage::Add(node, address) => (Some(*node), Some(address)),
@@ -520,8 +466,7 @@ impl AdminService {
         let has_left = |other: NodeId, peer: &str| {
             let Manage::Replace(node, _) = call else { return false };
             let is_up = other == self.me.node || self.reachable.get().contains(&other);
-            !is_up
-                || self.file.config.nodes.iter().any(|one| one.node == node.0 && one.peer == peer)
+            !is_up || self.file.nodes.iter().any(|one| one.node == node.0 && one.peer == peer)
         };
         if let Some(Address { peer, .. }) = wanted
             && let Some(other) = peer_directory.at(peer).filter(|other| Some(*other) != own)
@@ -547,7 +492,7 @@ impl AdminService {
             }
             Manage::Add(node, address) => match now.member_at(*node) {
                 Some(_) if peer_directory.address(*node).peer == address.peer => {
-                    Err(Managed::AlreadySo(now.to_string()))
+                    Err(MembershipOutcome::AlreadySo(now.to_string()))
                 }
                 Some(member) => refused(format!(
                     "{member} is a member already, at {}; use `replace` to change its address",
@@ -558,7 +503,7 @@ impl AdminService {
             Manage::Replace(node, address) => match (now.member_at(*node), address) {
                 (None, _) => refused(format!("{node} is not a member: `add` it")),
                 // The group admits the node on its own request, without operator action.
-                (Some(_), None) => Err(Managed::AlreadySo(now.to_string())),
+                (Some(_), None) => Err(MembershipOutcome::AlreadySo(now.to_string())),
                 (Some(_), Some(address)) => Ok(now.locate(*node, address.clone())),
             },
         }
@@ -570,9 +515,9 @@ impl AdminService {
         &self,
         group: GroupId,
         change: &Change,
-    ) -> Result<(Configuration, bool), Managed> {
+    ) -> Result<(Configuration, bool), MembershipOutcome> {
         let Some(membership) = self.memberships.here(group) else {
-            return Err(Managed::Refused(format!(
+            return Err(MembershipOutcome::Refused(format!(
                 "this node has no replica of {group}: ask another one"
             )));
         };
@@ -584,26 +529,26 @@ impl AdminService {
         match outcome {
             Some(ChangeOutcome::Done(now)) => Ok((now, false)),
             Some(ChangeOutcome::AlreadySo(now)) => Ok((now, true)),
-            Some(ChangeOutcome::Refused(why)) => Err(Managed::Refused(why)),
-            Some(ChangeOutcome::Unknown) | None => Err(Managed::Unknown),
+            Some(ChangeOutcome::Refused(why)) => Err(MembershipOutcome::Refused(why)),
+            Some(ChangeOutcome::Unknown) | None => Err(MembershipOutcome::Unknown),
         }
     }
 
-    fn made(&self, change: &Change, now: &Configuration, before: bool) -> Managed {
+    fn made(&self, change: &Change, now: &Configuration, before: bool) -> MembershipOutcome {
         if let Change::Join { ticket, .. } = change {
             return self.joined(now.joined(*ticket));
         }
         match before {
-            true => Managed::AlreadySo(now.to_string()),
-            false => Managed::Done(now.to_string()),
+            true => MembershipOutcome::AlreadySo(now.to_string()),
+            false => MembershipOutcome::Done(now.to_string()),
         }
     }
 
     /// The answer to a node that joins under this number.
-    fn joined(&self, number: Option<NodeId>) -> Managed {
+    fn joined(&self, number: Option<NodeId>) -> MembershipOutcome {
         match number.map(|number| (number, self.settings(number).to_toml())) {
-            Some((number, Ok(settings))) => Managed::Joined(number, settings),
-            _ => Managed::Unknown,
+            Some((number, Ok(settings))) => MembershipOutcome::Joined(number, settings),
+            _ => MembershipOutcome::Unknown,
         }
     }
 

@@ -5,9 +5,9 @@ use std::{sync::Arc, thread, time::Duration};
 use quorate_archive::{KEEP_MS_MIN, Setting, State, Status};
 use quorate_archiver::{Archiver, Config, Decided, Job, Message, Wiring};
 use quorate_dashboard::GroupStatus;
-use quorate_gateway::{ArchiveCall, Managed};
+use quorate_gateway::{ArchiveCall, MembershipOutcome};
 use quorate_persistence::RealDisk;
-use quorate_protocol::{FeatureLevel, Name, NodeId, Protocol};
+use quorate_protocol::{Name, NodeId, Role};
 use quorate_runtime::{Mailbox, Node, PendingActor, Sender};
 use tokio::time::{sleep, timeout};
 
@@ -23,8 +23,6 @@ use crate::{
 
 /// After this time, the outcome of a start or a stop is unknown. A service that does not answer takes three timeouts.
 const DECISION: Duration = Duration::from_secs(55);
-/// How long a start waits for the feature level, which a new store or group reaches by itself.
-const LEVEL: Duration = Duration::from_secs(8);
 /// How long a node that stops waits for the archive.
 const CATCH_UP: Duration = Duration::from_secs(4);
 const LOOK: Duration = Duration::from_millis(50);
@@ -40,23 +38,16 @@ pub(crate) struct PendingArchiver {
 
 impl PendingArchiver {
     pub(crate) fn new(node: &Node) -> PendingArchiver {
-        let actor = PendingActor::new(node, Name::archiver(node.id()));
+        let actor = PendingActor::new(node, Name::of_node(node.id(), Role::Archiver));
         PendingArchiver { actor, node: node.clone(), status: Publisher::default() }
     }
 
-    pub(crate) fn service(
-        &self,
-        resources: &Resources,
-        links: &Links,
-        members: &Members,
-    ) -> ArchiveService {
+    pub(crate) fn service(&self, resources: &Resources) -> ArchiveService {
         ArchiveService {
-            configured_ms: resources.extras.archive.as_ref().and_then(ArchiveConfig::keep_ms),
+            configured_ms: resources.config.archive.as_ref().and_then(ArchiveConfig::keep_ms),
             mailbox: self.actor.mailbox(),
             node: self.node.clone(),
             status: self.status.reader(),
-            links: links.clone(),
-            members: members.clone(),
         }
     }
 
@@ -78,15 +69,13 @@ impl PendingArchiver {
         // A disk that is full on purpose is only the node's own.
         config.shared_disk = Arc::new(RealDisk);
         let PendingArchiver { actor, status, .. } = self;
-        let addressed = replicas.clone();
         let wiring = Wiring::new(
             Arc::new(links.clone()),
             move || members.peer_directory().machines(),
             move || replicas.rsms(),
             Sender::from_fn(|_, job| run(job)),
             Sender::from_fn(move |_, now| status.set(now)),
-        )
-        .addressing(move |group| addressed.archiving(group));
+        );
         actor.spawn(move |ctx| Archiver::new(config.clone(), wiring.clone(), ctx));
     }
 }
@@ -110,8 +99,6 @@ pub(crate) struct ArchiveService {
     configured_ms: Option<u64>,
     node: Node,
     status: Published<Status>,
-    links: Links,
-    members: Members,
 }
 
 impl ArchiveService {
@@ -119,8 +106,8 @@ impl ArchiveService {
         Status::clone(&self.status.get())
     }
 
-    pub(crate) fn describe(&self) -> Managed {
-        Managed::Done(serde_json::to_string(&self.status()).unwrap_or_default())
+    pub(crate) fn describe(&self) -> MembershipOutcome {
+        MembershipOutcome::Done(serde_json::to_string(&self.status()).unwrap_or_default())
     }
 
     /// Waits until a working archive has the present moment, but not for long. The node may be the last to stop.
@@ -139,17 +126,12 @@ impl ArchiveService {
     }
 
     /// Starts or stops the archive.
-    pub(crate) async fn change(
-        &self,
-        call: &ArchiveCall,
-        replicas: &Replicas,
-        me: Name,
-    ) -> Managed {
+    pub(crate) async fn change(&self, call: &ArchiveCall, me: Name) -> MembershipOutcome {
         let setting = match call {
             ArchiveCall::Start(json) => match serde_json::from_slice::<Setting>(json) {
                 Ok(setting) if setting.keep_ms >= KEEP_MS_MIN => Some(Box::new(setting)),
                 _ => {
-                    return Managed::Refused(
+                    return MembershipOutcome::Refused(
                         "the setting is invalid: use `quorate archive start`".into(),
                     );
                 }
@@ -161,58 +143,23 @@ impl ArchiveService {
             let days = ms as f64 / 86_400_000.0;
             format!("node.toml has keep_days = {days}, which applies again after a restart: change or remove it there")
         });
-        match self.decide(setting, replicas, me).await {
-            Managed::Done(_) => Managed::Done(warning.unwrap_or_default()),
+        match self.decide(setting, me).await {
+            MembershipOutcome::Done(_) => MembershipOutcome::Done(warning.unwrap_or_default()),
             other => other,
         }
     }
 
-    /// Whether all nodes can read the stamps in the logs.
-    async fn has_level(&self, replicas: &Replicas, me: Name) -> bool {
-        let is_new = |node: &NodeId| {
-            let protocol = self.links.get().and_then(|links| links.counters().of(*node).protocol());
-            *node == me.node || protocol >= Some(Protocol::ARCHIVE)
-        };
-        let has_level = |group: &GroupStatus| group.status.feature_level >= FeatureLevel::ONE_STORE;
-        // Some nodes of a sharded store may share no group with this one.
-        (!replicas.sharding().is_sharded()
-            || self.members.peer_directory().machines().iter().all(is_new))
-            && status::collect(replicas, me)
-                .await
-                .is_some_and(|all| !all.is_empty() && all.iter().all(has_level))
-    }
-
-    async fn decide(
-        &self,
-        setting: Option<Box<Setting>>,
-        replicas: &Replicas,
-        me: Name,
-    ) -> Managed {
-        let has_level = async {
-            while !self.has_level(replicas, me).await {
-                sleep(LOOK).await;
-            }
-        };
-        // A running archive has passed this check, and must take new credentials while a node is down.
-        if setting.is_some()
-            && self.status().place.is_none()
-            && timeout(LEVEL, has_level).await.is_err()
-        {
-            return Managed::Refused(format!(
-                "an archive needs feature level {}: upgrade and start all nodes, and see `quorate status`",
-                FeatureLevel::ONE_STORE
-            ));
-        }
+    async fn decide(&self, setting: Option<Box<Setting>>, me: Name) -> MembershipOutcome {
         match timeout(DECISION, ask(|reply| self.mailbox.send(me, Message::Decide(setting, reply))))
             .await
         {
-            Ok(Some(Decided::Done)) => Managed::Done(String::new()),
-            Ok(Some(Decided::AlreadySo)) => Managed::AlreadySo(String::new()),
-            Ok(Some(Decided::Refused(error))) => Managed::Refused(error.to_string()),
+            Ok(Some(Decided::Done)) => MembershipOutcome::Done(String::new()),
+            Ok(Some(Decided::AlreadySo)) => MembershipOutcome::AlreadySo(String::new()),
+            Ok(Some(Decided::Refused(error))) => MembershipOutcome::Refused(error.to_string()),
             Ok(Some(Decided::Busy)) => {
-                Managed::Refused("another start of the archive is under way".into())
+                MembershipOutcome::Refused("another start of the archive is under way".into())
             }
-            _ => Managed::Unknown,
+            _ => MembershipOutcome::Unknown,
         }
     }
 
@@ -228,7 +175,7 @@ impl ArchiveService {
             };
             let status = self.status();
             let outcome = match config.setting(status.place.map(|_| status.keep_ms)) {
-                Err(error) => Managed::Refused(error.to_string()),
+                Err(error) => MembershipOutcome::Refused(error.to_string()),
                 Ok(_)
                     if !status::collect(&replicas, me)
                         .await
@@ -236,11 +183,11 @@ impl ArchiveService {
                 {
                     continue;
                 }
-                Ok(setting) => self.decide(Some(Box::new(setting)), &replicas, me).await,
+                Ok(setting) => self.decide(Some(Box::new(setting)), me).await,
             };
             match &outcome {
-                Managed::Done(_) | Managed::AlreadySo(_) => return,
-                Managed::Refused(why) if last.as_ref() != Some(&outcome) => {
+                MembershipOutcome::Done(_) | MembershipOutcome::AlreadySo(_) => return,
+                MembershipOutcome::Refused(why) if last.as_ref() != Some(&outcome) => {
                     tracing::warn!("the [archive] of the configuration cannot start yet: {why}");
                 }
                 _ => {}

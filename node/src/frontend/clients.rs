@@ -11,7 +11,7 @@ use std::{
 
 use quorate_dashboard::GroupStatus;
 use quorate_gateway::{
-    ClusterStatus, ColdStats, GroupSummary, Held, Keys, Member as ClientMember,
+    ClusterStatus, ColdStats, GroupSummary, Keys, KeyspaceStats, Member as ClientMember,
     Message as ToGateway, NodeInfo, Persistence, Program, ReplicaSummary, Topology,
 };
 use quorate_kvserver::{Changes, EvictionPolicy, MemoryLimit};
@@ -87,11 +87,11 @@ fn keys_of_many(GroupStatus { group, status, .. }: &GroupStatus) -> Option<(Grou
     Some((GroupId(*group), databases.map(|database| keys_of(&status.figures, database)).collect()))
 }
 
-fn held(figures: &BTreeMap<String, u64>) -> Held {
+fn held(figures: &BTreeMap<String, u64>) -> KeyspaceStats {
     let figure = |name: &str| figures.get(name).copied().unwrap_or_default();
     let place = usize::try_from(figure("maxmemory_policy")).unwrap_or(usize::MAX);
     let policy = EvictionPolicy::ALL.get(place).map(|(_, policy)| *policy).unwrap_or_default();
-    Held {
+    KeyspaceStats {
         databases: std::array::from_fn(|database| keys_of(figures, database as u64)),
         limited_bytes: figure("maxmemory_used"),
         is_beyond_capacity: figure("beyond_capacity") > 0,
@@ -190,20 +190,9 @@ pub(crate) fn look(
                 let has_majority = group.members.as_ref().is_none_or(|members| members.majority);
                 let leader = group.status.leader.filter(|_| has_majority).map(NodeId);
                 let ready = group.status.ready;
-                let feature_level = group.status.feature_level;
                 let held = held(&group.status.figures);
                 let persistence = persistence(&group.status);
-                let is_ahead = group.status.figures.contains_key("ahead_of_other_groups");
-                let summary = GroupSummary {
-                    leader,
-                    bytes,
-                    ready,
-                    feature_level,
-                    is_ahead,
-                    held,
-                    persistence,
-                    cold,
-                };
+                let summary = GroupSummary { leader, bytes, ready, held, persistence, cold };
                 (GroupId(group.group), summary)
             };
             let groups = groups.into_iter().map(summary).collect();

@@ -14,10 +14,9 @@ use quorate_clerk::{
 };
 use quorate_gateway::{
     AccessControl, ConnectionId, Counts, Manage, MembershipOutcome, Message as ToGateway, NodeInfo,
-    Redirect as GatewayRedirect, Usage,
-    internal::{OPERATIONS_MAX, Wiring},
+    OPERATIONS_MAX, Redirect as GatewayRedirect, Usage, Wiring,
 };
-use quorate_kvserver::{Served, users::Users};
+use quorate_kvserver::users::Users;
 use quorate_persistence::ColdTier;
 use quorate_protocol::{GroupId, Name, NodeId, Role, cold::Pager};
 use quorate_rsm::Changed;
@@ -76,7 +75,7 @@ pub(crate) struct Machine {
 pub(crate) fn report_busy(transport: Arc<dyn Transport>, members: Members) -> Sender<()> {
     let clerks = Link::<ToClerk>::new(GroupId(0), Role::Clerk, transport);
     Sender::from_fn(move |from, ()| {
-        let report = ToClerk::Served(Served { client_id: 0, answers: vec![] });
+        let report = ToClerk::Busy;
         let others = members.peer_directory().machines().into_iter();
         for node in others.filter(|node| *node != from.node.machine()) {
             clerks.send(from, node, &report);

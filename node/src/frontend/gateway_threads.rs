@@ -3,10 +3,7 @@
 use std::{env, rc::Rc, thread};
 
 use actix_rt::Arbiter;
-use quorate_gateway::{
-    Gateway, HttpSink, Message, SocketThreads,
-    internal::{Ports, Wiring, gateway},
-};
+use quorate_gateway::{Gateway, HttpSink, Message, Ports, SocketThreads, Wiring, gateway};
 use quorate_protocol::{Name, Role};
 use quorate_runtime::{Mailbox, Node, PendingActor, Sender};
 use tokio::sync::oneshot;

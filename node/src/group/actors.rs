@@ -3,9 +3,7 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use quorate_clerk::Message as ToClerk;
-use quorate_kvserver::{
-    KvServer, Machine, Message as ToKvServer, Peer, RelayConfig, Served, internal::KvMachine,
-};
+use quorate_kvserver::{KvServer, Machine, Message as ToKvServer, Peer, RelayConfig, Served};
 use quorate_membership::{Message as ToMembership, Replica};
 use quorate_migrator::{Message as ToMigrator, Migrator, MigratorActor, Wiring as MigratorWiring};
 use quorate_persistence::{ColdTier, FilesMessage, Intake, JournalMessage};
@@ -14,16 +12,13 @@ use quorate_protocol::{
     log::{Event, Testimony},
 };
 use quorate_rsm::{
-    Empty, Message as ToRsm, Outbox, RsmActor, StateChanged, Wiring as RsmWiring, internal::Mail,
+    Empty, Message as ToRsm, Outbox, RsmActor, StateChanged, Wiring as RsmWiring,
     machine::ReplicatedMachine,
 };
 use quorate_runtime::{
     Directory, Link, Mailbox, Node, PeerSender, Peers, PendingActor, Sender, Transport,
-    internal::command_time,
 };
-use quorate_shardmaster::{
-    Askers, Message as ToMaster, ShardMaster, ShardMasterActor, internal::MasterMachine,
-};
+use quorate_shardmaster::{Askers, Message as ToMaster, ShardMaster, ShardMasterActor};
 use quorate_snapshots::{
     Message as ToSnapshots, SnapshotTransfer, SnapshotTransferActor, Wiring as SnapshotsWiring,
 };
@@ -96,7 +91,7 @@ pub fn replicated<M: ReplicatedMachine>(
     files: &Mailbox<FilesMessage>,
 ) -> Group<M> {
     let files = (files, Facilities::default());
-    replica(node, config, (empty, Mail::plain), (watcher, None), transport, journal, files).0
+    replica(node, config, empty, (watcher, None), transport, journal, files)
 }
 
 /// What a node may offer its replicas.
@@ -111,24 +106,20 @@ pub(crate) struct Facilities {
 /// The receiver of a machine's messages for other groups.
 type Relay<M> = Sender<Outbox<<M as ReplicatedMachine>::Outbox>>;
 
-/// Makes the address that a [`Group`] of `F` shows for an rsm that hosts `M`.
-type Address<M, F> = fn(&Mailbox<Mail<M>>) -> Mailbox<ToRsm<F>>;
-
 /// Like [`replicated`], for a machine that may send messages to other groups, and leave its values on disk.
-fn replica<M: ReplicatedMachine, F: ReplicatedMachine>(
+fn replica<M: ReplicatedMachine>(
     node: &Node,
     config: &GroupConfig,
-    (empty, address): (Empty<M>, Address<M, F>),
+    empty: Empty<M>,
     (watcher, outbox): (Option<Sender<StateChanged>>, Option<Relay<M>>),
     transport: &Arc<dyn Transport>,
     journal: &Mailbox<JournalMessage>,
     (files, Facilities { cold, consensus }): (&Mailbox<FilesMessage>, Facilities),
-) -> (Group<F>, Mailbox<Mail<M>>) {
-    let rsm_actor = PendingActor::<RsmActor<M, Mail<M>>>::new(node, config.name(Role::Rsm));
+) -> Group<M> {
+    let rsm_actor = PendingActor::<RsmActor<M>>::new(node, config.name(Role::Rsm));
     let snapshots_actor =
         PendingActor::<SnapshotTransferActor>::new(node, config.name(Role::Snapshots));
-    let (mail, snapshots) = (rsm_actor.mailbox(), snapshots_actor.mailbox());
-    let rsm = Mail::plain(&mail);
+    let (rsm, snapshots) = (rsm_actor.mailbox(), snapshots_actor.mailbox());
     let reply = config.room.clone().unwrap_or_else(|| rsm.sender());
     journal.send(rsm.name(), JournalMessage::Watch { group: config.group, reply });
     let events = route_events(rsm.clone(), config.configured.clone(), config.testified.clone());
@@ -136,7 +127,7 @@ fn replica<M: ReplicatedMachine, F: ReplicatedMachine>(
     let (own, settings, shared) = (node.clone(), config.clone(), journal.clone());
     let guarded = intake.transport(transport.clone());
     let executed = Arc::<AtomicU64>::default();
-    let is_watched = consensus.is_some() || command_time(node).get().is_some();
+    let is_watched = consensus.is_some() || node.command_time().get().is_some();
     let watch = is_watched.then(|| {
         watchdog::watch(node.clone(), (rsm.stats().clone(), executed.clone()), intake.clone())
     });
@@ -157,7 +148,7 @@ fn replica<M: ReplicatedMachine, F: ReplicatedMachine>(
     });
     let replica = Replica { engine: proposals.clone(), room: rsm.sender(), raise };
     inboxes.insert(snapshots.name(), snapshots.inbox());
-    inboxes.insert(rsm.name(), Mail::inbox(mail.clone()));
+    inboxes.insert(rsm.name(), RsmActor::inbox(rsm.clone()));
     let wiring = RsmWiring {
         proposals,
         log,
@@ -181,13 +172,13 @@ fn replica<M: ReplicatedMachine, F: ReplicatedMachine>(
     let (rsm_config, log_bytes) = (config.rsm.clone(), bytes.clone());
     let (transport, machines) = (transport.clone(), config.machines());
     aborts.push(rsm_actor.spawn(move |ctx| {
-        RsmActor::hosting(rsm_config.clone(), wiring.clone(), empty.clone(), ctx)
+        RsmActor::new(rsm_config.clone(), wiring.clone(), empty.clone(), ctx)
             .counting(executed.clone())
             .with_cold_tier(cold.clone())
             .with_peers(transport.clone(), machines.clone())
             .with_intake(Some(intake.clone()), log_bytes.clone())
     }));
-    (Group { rsm: address(&mail), replica, links, log_bytes: bytes, inboxes, aborts }, mail)
+    Group { rsm, replica, links, log_bytes: bytes, inboxes, aborts }
 }
 
 /// Looks up, by group, the actors that other groups and nodes send requests to.
@@ -258,35 +249,31 @@ pub struct KvGroup {
 /// ([`GroupConfig::migrator`] names its nodes), it serves its assigned shards. Otherwise it serves
 /// all keys.
 pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
-    kv_group_with(services, config, Facilities::default()).0
+    kv_group_with(services, config, Facilities::default())
 }
-
-/// The rsm of a replica of the store.
-pub(crate) type KvRsm = Mailbox<Mail<KvMachine>>;
 
 /// Like [`kv_group`], with the node's facilities.
 pub(crate) fn kv_group_with(
     services: &Services,
     config: &GroupConfig,
     facilities: Facilities,
-) -> (KvGroup, KvRsm) {
+) -> KvGroup {
     let Services { node, transport, journal, files, clerk, directories } = services;
     let has_shardmaster = !config.migrator.masters.is_empty();
     let migrator_actor = has_shardmaster
         .then(|| PendingActor::<MigratorActor>::new(node, config.name(Role::Migrator)));
     let migrator = migrator_actor.as_ref().map(|pending| pending.mailbox());
     let id = config.group;
-    let empty: Empty<KvMachine> = match has_shardmaster && !config.began_whole {
-        true => Arc::new(move || Machine::of_group(id).into()),
-        false => Arc::new(|| Machine::whole().into()),
+    let empty: Empty<Machine> = match has_shardmaster && !config.began_whole {
+        true => Arc::new(move || Machine::of_group(id)),
+        false => Arc::new(Machine::whole),
     };
     let watcher = migrator.as_ref().map(Mailbox::sender);
     let server_actor = PendingActor::<KvServer>::new(node, config.name(Role::KvServer));
     let server = server_actor.mailbox();
     let outbox = has_shardmaster.then(|| server.sender());
-    let (address, files) = (Mail::released::<Machine>, (files, facilities));
-    let (mut group, mail) =
-        replica(node, config, (empty, address), (watcher, outbox), transport, journal, files);
+    let files = (files, facilities);
+    let mut group = replica(node, config, empty, (watcher, outbox), transport, journal, files);
     group.inboxes.insert(server.name(), server.inbox());
     directories.servers.add(server.clone());
     let clerks: PeerSender<Served> = match clerk {
@@ -324,7 +311,7 @@ pub(crate) fn kv_group_with(
             MigratorActor::new(Migrator::new(config.clone(), rng), wiring.clone())
         }));
     }
-    (KvGroup { group, server, migrator }, mail)
+    KvGroup { group, server, migrator }
 }
 
 /// Starts a shardmaster replica and its service on this node.
@@ -344,16 +331,14 @@ pub(crate) fn master_group_with(
     let Services { node, transport, journal, files, clerk, directories } = services;
     let pending = PendingActor::<ShardMasterActor>::new(node, config.name(Role::ShardMaster));
     let service = pending.mailbox();
-    let empty: Empty<MasterMachine> = Arc::new(MasterMachine::default);
+    let empty: Empty<ShardMaster> = Arc::new(ShardMaster::default);
     let (to, revised) = (service.sender(), config.revised.clone());
     let watcher = Some(Sender::from_fn(move |from, changed: StateChanged| {
         to.send(from, changed);
         revised.iter().for_each(|revised| revised.send(from, ()));
     }));
     let files = (files, Facilities { cold: None, consensus });
-    let address = Mail::released::<ShardMaster>;
-    let (mut group, _) =
-        replica(node, config, (empty, address), (watcher, None), transport, journal, files);
+    let mut group = replica(node, config, empty, (watcher, None), transport, journal, files);
     group.inboxes.insert(service.name(), service.inbox());
     directories.masters.add(service.clone());
     let (migrators, own_clerk) = (directories.migrators.clone(), clerk.clone());

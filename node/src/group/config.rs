@@ -67,8 +67,6 @@ pub struct GroupConfig {
     pub rsm: RsmConfig,
     /// The highest feature level that this node votes for. It may support higher ones.
     pub agreed_level_max: FeatureLevel,
-    /// The feature level that all nodes supported when the group was made.
-    pub level_min: FeatureLevel,
     /// Timeouts and bounds of the migrator. A group gets a migrator only if this names a shardmaster.
     pub migrator: MigratorConfig,
     /// How long an operation may wait for lent keys, or for keys of other groups.
@@ -127,7 +125,6 @@ impl GroupConfig {
             snapshots,
             rsm,
             agreed_level_max: FeatureLevel::NEWEST,
-            level_min: FeatureLevel::FIRST,
             migrator,
             loan_patience: times.loan_patience,
         }

@@ -1,7 +1,7 @@
 //! The engine actors' interface to the node's journal.
 
 use bytes::Bytes;
-use quorate_persistence::{JournalEvent, JournalMessage, ReuseSegments};
+use quorate_persistence::{JournalEvent, JournalMessage};
 use quorate_protocol::{FeatureLevel, GroupId, Name};
 use quorate_runtime::{Durability, JournalLink, Mailbox, Sender};
 
@@ -47,18 +47,16 @@ impl JournalLink for GroupJournal {
     }
 }
 
-/// Forwards a group's feature level reports to `to`. Enables each feature of the journal once the
-/// level excludes the versions that cannot read it.
+/// Forwards a group's feature level reports to `to`. The journal keeps its first format until
+/// the group serves, so an older release can still open a directory whose upgrade has not begun.
 pub(crate) fn follow_level(
     journal: Mailbox<JournalMessage>,
     to: Sender<FeatureLevel>,
 ) -> Sender<FeatureLevel> {
-    Sender::from_fn(move |from, level| {
-        if level >= FeatureLevel::GROWTH {
+    Sender::from_fn(move |from, level: FeatureLevel| {
+        if level.is_served() {
             journal.send(from, JournalMessage::Share);
-        }
-        if level >= FeatureLevel::ONE_STORE {
-            journal.send_aside(ReuseSegments::default());
+            journal.send(from, JournalMessage::Reuse);
         }
         to.send(from, level);
     })

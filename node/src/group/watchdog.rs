@@ -14,10 +14,7 @@ use std::{
 
 use quorate_persistence::Intake;
 use quorate_protocol::{Name, Role};
-use quorate_runtime::{
-    ActorView, Node, Sender, Stats,
-    internal::{BusyNodes, busy_nodes},
-};
+use quorate_runtime::{ActorView, BusyNodes, Node, Sender, Stats};
 use tokio::time::sleep;
 
 /// Two looks fit into the time that a report covers.
@@ -83,7 +80,7 @@ pub(super) async fn watch(
         let (lag, is_hung) = judge.look(Sample { at, enqueued, handled, executed, step, received });
         intake.note_lag(lag, is_hung);
         if lag.is_some() && !is_hung {
-            busy_nodes(&node).note(node.id(), at);
+            node.busy_nodes().note(node.id(), at);
         }
         if !std::mem::replace(&mut was_closed, intake.is_closed()) && was_closed {
             tracing::warn!(group = %replica.name().group, "the replica hangs or is far behind: its group goes on without it");
@@ -96,7 +93,7 @@ pub(crate) async fn report(node: Node, others: Sender<()>) {
     loop {
         let since = node.uptime();
         sleep(LOOK_EVERY).await;
-        if busy_nodes(&node).was_busy(node.id(), since) {
+        if node.busy_nodes().was_busy(node.id(), since) {
             others.send(Name::of_node(node.id(), Role::Outside), ());
         }
     }

@@ -1,21 +1,18 @@
 //! Changes the files of the CA with which the node issues its certificate: for a rotation, and after the node's removal.
 
 use std::{
-    fs::{self, File, Permissions},
-    io::{self, Write},
-    os::unix::fs::PermissionsExt,
+    fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
 
-use quorate_dashboard::internal::{AuthorityChange, AuthorityFiles, ChangeAuthority};
+use quorate_dashboard::{AuthorityChange, AuthorityFiles, ChangeAuthority};
 use quorate_persistence::layout::ARCHIVE_FILE;
 use quorate_protocol::NodeId;
 use quorate_tls::{Authority, Credentials, Tls, TlsError};
-use tempfile::NamedTempFile;
 
 use super::encryption::{credentials, read};
-use crate::{config::NodeFile, error::NodeError};
+use crate::{config::NodeConfig, error::NodeError};
 
 /// What a removed node leaves in the place of the CA's key.
 const DELETED: &str =
@@ -43,17 +40,11 @@ enum ChangeError {
 
 /// Replaces a file atomically and durably.
 fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut file = NamedTempFile::new_in(dir)?;
-    file.as_file().set_permissions(Permissions::from_mode(mode))?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    File::open(dir)?.sync_all()
+    quorate_persistence::write_file(path, text.as_bytes(), mode, None)
 }
 
 /// Returns what the debug endpoints call in order to read or replace the files.
-pub(crate) fn changer(file: NodeFile, tls: Tls) -> ChangeAuthority {
+pub(crate) fn changer(file: NodeConfig, tls: Tls) -> ChangeAuthority {
     let file = Mutex::new(file);
     Arc::new(move |wanted| {
         let file = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -62,16 +53,12 @@ pub(crate) fn changer(file: NodeFile, tls: Tls) -> ChangeAuthority {
 }
 
 fn change(
-    file: &NodeFile,
+    file: &NodeConfig,
     tls: &Tls,
     wanted: Option<AuthorityChange>,
 ) -> Result<AuthorityFiles, ChangeError> {
-    let (paths, own) = file
-        .config
-        .tls
-        .as_ref()
-        .zip(file.extras.authority.as_ref())
-        .ok_or(ChangeError::NoAuthority)?;
+    let (paths, own) =
+        file.tls.as_ref().zip(file.authority.as_ref()).ok_or(ChangeError::NoAuthority)?;
     let text = |path| read(path).map(|pem| String::from_utf8_lossy(&pem).into_owned());
     let now = AuthorityFiles { ca: text(&paths.ca)?, key: text(&own.key)? };
     let Some(AuthorityChange { former_key, next }) = wanted else { return Ok(now) };
@@ -80,7 +67,7 @@ fn change(
     }
     // The certificates are written first, so the node must be able to start with either key.
     for key in [&now.key, &next.key] {
-        let node = NodeId(file.config.node);
+        let node = NodeId(file.node);
         let pair = Authority::from_pem(next.ca.as_bytes(), key.as_bytes())?.issue(node, &[], 1)?;
         let (certificate, key) = (pair.certificate.into(), pair.key.into());
         Tls::from_credentials(
@@ -104,21 +91,21 @@ fn change(
 }
 
 /// The file that `quorate init` has written, and its text.
-fn saved_url(file: &NodeFile) -> Option<(PathBuf, String)> {
-    let path = file.config.dir.with_file_name(URL_FILE);
+fn saved_url(file: &NodeConfig) -> Option<(PathBuf, String)> {
+    let path = file.dir.with_file_name(URL_FILE);
     let url = fs::read_to_string(&path).ok()?;
     (url.starts_with("quorate://") && path.with_file_name("node.toml").exists())
         .then_some((path, url))
 }
 
 /// Deletes the secrets that the store has given a node. A key elsewhere than `quorate join` puts it may serve others too.
-pub(crate) fn delete_secrets(file @ NodeFile { config, extras, .. }: &NodeFile) {
+pub(crate) fn delete_secrets(config: &NodeConfig) {
     let own = [config.dir.with_file_name("certs").join("ca.key"), PACKAGED_KEY.into()];
     let archive = config.dir.join(ARCHIVE_FILE);
     let mut results = vec![(&archive, fs::remove_file(&archive))];
-    let url = saved_url(file);
+    let url = saved_url(config);
     results.extend(url.iter().map(|(path, _)| (path, fs::remove_file(path))));
-    if let Some(key) = extras.authority.as_ref().map(|authority| &authority.key) {
+    if let Some(key) = config.authority.as_ref().map(|authority| &authority.key) {
         let other = || Err(io::Error::other("it is not in the node's own directory"));
         results.push((key, if own.contains(key) { replace(key, DELETED, 0o600) } else { other() }));
     }
@@ -132,12 +119,12 @@ pub(crate) fn delete_secrets(file @ NodeFile { config, extras, .. }: &NodeFile) 
 }
 
 /// Says why the node cannot start, if it has deleted its secrets.
-pub(crate) fn removal(file: &NodeFile) -> Option<String> {
-    let key = fs::read(&file.extras.authority.as_ref()?.key).ok()?;
+pub(crate) fn removal(file: &NodeConfig) -> Option<String> {
+    let key = fs::read(&file.authority.as_ref()?.key).ok()?;
     (key == DELETED.as_bytes()).then(|| {
         format!(
             "n{} is no longer a member of its cluster, and its directory is obsolete",
-            file.config.node
+            file.node
         )
     })
 }

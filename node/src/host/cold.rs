@@ -6,8 +6,8 @@ use quorate_persistence::Scratch;
 use quorate_protocol::cold::Pager;
 
 use crate::{
-    config::Extras,
-    host::usage::{memory, site},
+    config::NodeConfig,
+    host::usage::{memory, memory_bytes},
 };
 
 /// Keys and cached values get this part. The rest is for logs, clients, and the system's cache of the files.
@@ -30,7 +30,7 @@ pub fn scratch() -> Arc<dyn Pager> {
     let dir = env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
     Arc::new(Scratch::new(
         dir.into(),
-        REPLAY_BYTES_MAX.min(memory_bytes(&Extras::default()) / REPLAY_PART),
+        REPLAY_BYTES_MAX.min(or_assumed(memory_bytes(None)) / REPLAY_PART),
     ))
 }
 
@@ -39,12 +39,12 @@ pub(crate) fn is_under_pressure() -> bool {
     memory("self").iter().any(|room| room.left < FREE_BYTES_ENOUGH.min(room.all / FREE_PART_MIN))
 }
 
-fn memory_bytes(extras: &Extras) -> u64 {
-    Some(site(extras).memory_bytes).filter(|bytes| *bytes > 0).unwrap_or(ASSUMED_BYTES)
+fn or_assumed(memory_bytes: u64) -> u64 {
+    if memory_bytes > 0 { memory_bytes } else { ASSUMED_BYTES }
 }
 
 /// The bytes for keys and values, and those that the groups' logs share, if the node keeps values on disk.
-pub(crate) fn budget(extras: &Extras) -> Option<(u64, u64)> {
-    let bytes = extras.values_on_disk.then(|| memory_bytes(extras))?;
+pub(crate) fn budget(config: &NodeConfig) -> Option<(u64, u64)> {
+    let bytes = config.values_on_disk.then(|| or_assumed(memory_bytes(config.memory_bytes)))?;
     Some((bytes / DATA_PART, bytes / LOG_PART))
 }

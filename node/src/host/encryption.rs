@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{AuthorityConfig, Enrollment, NodeFile, TlsConfig, TlsMode},
+    config::{AuthorityConfig, Enrollment, NodeConfig, TlsConfig, TlsMode},
     error::NodeError,
     host::threads::wall_ms,
     members::peer_directory::saved_address,
@@ -33,31 +33,31 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, NodeError> {
 }
 
 /// The hosts that an issued certificate names. They include the node's address as the cluster last knew it.
-fn hosts(NodeFile { config, extras, .. }: &NodeFile) -> Vec<String> {
+fn hosts(config: &NodeConfig) -> Vec<String> {
     let own = config.nodes.iter().filter(|peer| peer.node == config.node);
     let own = own.map(|peer| peer.resp.clone()).chain(saved_address(config).map(|it| it.client));
     let own = own.filter_map(|at| Some(at.rsplit_once(':')?.0.trim_matches(['[', ']']).into()));
-    let further = extras.authority.iter().flat_map(|authority| authority.hosts.iter().cloned());
+    let further = config.authority.iter().flat_map(|authority| authority.hosts.iter().cloned());
     let mut hosts: Vec<String> = own.chain(LOCAL_HOSTS.map(String::from)).chain(further).collect();
     hosts.dedup();
     hosts
 }
 
 /// What an issued certificate depends on, apart from the time.
-fn sources(file: &NodeFile, tls: &TlsConfig) -> (Vec<String>, [Option<Vec<u8>>; 2]) {
-    let key = file.extras.authority.as_ref().and_then(|authority| fs::read(&authority.key).ok());
+fn sources(file: &NodeConfig, tls: &TlsConfig) -> (Vec<String>, [Option<Vec<u8>>; 2]) {
+    let key = file.authority.as_ref().and_then(|authority| fs::read(&authority.key).ok());
     (hosts(file), [fs::read(&tls.ca).ok(), key])
 }
 
 /// Reads the node's certificate, or issues a new one.
-pub(super) fn credentials(file: &NodeFile, tls: &TlsConfig) -> Result<Credentials, NodeError> {
+pub(super) fn credentials(file: &NodeConfig, tls: &TlsConfig) -> Result<Credentials, NodeError> {
     let authorities = read(&tls.ca)?;
-    let Some(AuthorityConfig { key, lifetime_s, .. }) = &file.extras.authority else {
+    let Some(AuthorityConfig { key, lifetime_s, .. }) = &file.authority else {
         let (certificate, key) = (read(&tls.certificate)?, read(&tls.key)?);
         return Ok(Credentials { authorities, certificate, key });
     };
     let KeyPair { certificate, key } = Authority::from_pem(&authorities, &read(key)?)?.issue_for(
-        NodeId(file.config.node),
+        NodeId(file.node),
         &hosts(file),
         Duration::from_secs(*lifetime_s),
     )?;
@@ -65,13 +65,13 @@ pub(super) fn credentials(file: &NodeFile, tls: &TlsConfig) -> Result<Credential
 }
 
 /// Adds the CA of `own` to the `file` of a node that joins.
-pub(crate) fn enrollment(own: &NodeFile, mut file: NodeFile) -> Result<Enrollment, NodeError> {
+pub(crate) fn enrollment(own: &NodeConfig, mut file: NodeConfig) -> Result<Enrollment, NodeError> {
     let text = |path: &Path| read(path).map(|pem| String::from_utf8_lossy(&pem).into_owned());
-    file.extras.authority.clone_from(&own.extras.authority);
+    file.authority.clone_from(&own.authority);
     Ok(Enrollment {
         settings: file.to_toml()?,
-        ca: own.config.tls.as_ref().map(|tls| text(&tls.ca)).transpose()?,
-        ca_key: own.extras.authority.as_ref().map(|it| text(&it.key)).transpose()?,
+        ca: own.tls.as_ref().map(|tls| text(&tls.ca)).transpose()?,
+        ca_key: own.authority.as_ref().map(|it| text(&it.key)).transpose()?,
     })
 }
 
@@ -79,11 +79,11 @@ pub(crate) fn enrollment(own: &NodeFile, mut file: NodeFile) -> Result<Enrollmen
 ///
 /// # Errors
 /// The files are unreadable or invalid.
-pub(crate) fn start(file: &NodeFile) -> Result<Option<Encryptions>, NodeError> {
-    let Some(files) = file.config.tls.clone() else { return Ok(None) };
+pub(crate) fn start(file: &NodeConfig) -> Result<Option<Encryptions>, NodeError> {
+    let Some(files) = file.tls.clone() else { return Ok(None) };
     let named = |error| NodeError::Encryption(Box::new(error));
     let first = credentials(file, &files).map_err(named)?;
-    let tls = Tls::from_credentials(NodeId(file.config.node), first);
+    let tls = Tls::from_credentials(NodeId(file.node), first);
     let tls = tls.map_err(|error| named(error.into()))?;
     let of = |mode: TlsMode| {
         Encryption::new(tls.clone(), mode == TlsMode::Require).map_err(|error| named(error.into()))
@@ -100,8 +100,8 @@ fn is_due(tls: &Tls, lifetime_s: u64) -> bool {
 }
 
 /// Reloads the files periodically, or issues a certificate when one is due. SIGHUP does either at once.
-async fn renew(file: NodeFile, files: TlsConfig, tls: Tls) {
-    let lifetime_s = file.extras.authority.as_ref().map(|authority| authority.lifetime_s);
+async fn renew(file: NodeConfig, files: TlsConfig, tls: Tls) {
+    let lifetime_s = file.authority.as_ref().map(|authority| authority.lifetime_s);
     let pause = lifetime_s.map_or(LOOK, |_| LOOK_AT_ISSUED);
     let Ok(mut hang_up) = signal(SignalKind::hangup()) else { return };
     let (mut last_error, mut named) = (String::new(), sources(&file, &files));

@@ -17,10 +17,10 @@ use quorate_persistence::{
     read_pins, was_set_aside,
 };
 use quorate_protocol::{Configuration, Incarnation, Member, NodeId};
-use rand::{TryRngCore, rngs::OsRng};
+use rand::{TryRng, rngs::SysRng};
 
 use crate::{
-    config::{Extras, NodeConfig, NodeFile},
+    config::NodeConfig,
     error::NodeError,
     host::{
         copies,
@@ -35,7 +35,6 @@ use crate::{
 /// Sockets, disk and directory, opened before any actor starts.
 pub(crate) struct Resources {
     pub(crate) config: NodeConfig,
-    pub(crate) extras: Extras,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) full_disk: FullDiskSwitch,
     pub(crate) dir: Rc<DataDir>,
@@ -82,7 +81,7 @@ const DIRECTORY_TRIES: u32 = 40;
 const DIRECTORY_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) fn random() -> Result<u64, NodeError> {
-    OsRng.try_next_u64().map_err(NodeError::NoRandomness)
+    SysRng.try_next_u64().map_err(NodeError::NoRandomness)
 }
 
 /// Binds with `SO_REUSEADDR`, since this process or an earlier one may have just used the address.
@@ -128,9 +127,8 @@ fn take_directory(
 }
 
 /// Opens everything that `config` names, except the client ports.
-pub(crate) fn open(file: NodeFile) -> Result<Resources, NodeError> {
-    let encryptions = encryption::start(&file)?;
-    let NodeFile { mut config, extras } = file;
+pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, NodeError> {
+    let encryptions = encryption::start(&config)?;
     let (clients_max, note) = descriptors::clients_max(config.clients_max)?;
     if let Some(note) = note {
         tracing::warn!("{note}");
@@ -165,7 +163,6 @@ pub(crate) fn open(file: NodeFile) -> Result<Resources, NodeError> {
     Ok(Resources {
         kill: None,
         config,
-        extras,
         disk,
         full_disk,
         dir,

@@ -73,7 +73,7 @@ impl Host {
         let subscribers = JournalSubscribers::default();
         let (journal_thread, journal) = journal(resources, &node, subscribers.clone())?;
         let cold =
-            cold::budget(&resources.extras).map(|budget| cold_tier(resources, &node, budget));
+            cold::budget(&resources.config).map(|budget| cold_tier(resources, &node, budget));
         let (cold_threads, cold) = cold.transpose()?.unzip();
         let (files_thread, files) = files(resources, &node, subscribers.clone(), cold.clone())?;
         let threads = [journal_thread, files_thread]

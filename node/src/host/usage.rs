@@ -1,12 +1,22 @@
 //! The resource usage of this process, and the machine's available memory.
 
-use std::{env::consts::ARCH, fs, path::Path, sync::Arc, time::Duration};
+use std::{
+    env::consts::ARCH,
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
+use procfs_core::{
+    FromRead, Meminfo, ProcessCGroup, ProcessCGroups,
+    process::{Stat, Status},
+};
 use quorate_dashboard::Host;
 use quorate_gateway::Usage;
 use quorate_shardmaster::Site;
 
-use crate::{config::Extras, host::resources::Resources};
+use crate::{config::NodeConfig, host::resources::Resources};
 
 /// One sixteenth of all memory is reserved for uses other than stored data.
 const SPARE_PART: u64 = 16;
@@ -16,24 +26,29 @@ const TICKS: u64 = 100;
 
 /// Returns this process's resource usage, as far as the system reports it.
 pub(crate) fn usage() -> Usage {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let status = read("/proc/self/status");
-    let bytes = |name: &str| kibibytes(&status, name).unwrap_or_default();
-    let [user, system] = of_processors(&read("/proc/self/stat"));
+    let status = Status::from_file("/proc/self/status").ok();
+    let kibibytes =
+        |of: fn(&Status) -> Option<u64>| status.as_ref().and_then(of).unwrap_or(0) << 10;
+    let ticks = Stat::from_file("/proc/self/stat").map_or([0; 2], |stat| [stat.utime, stat.stime]);
+    let [user, system] = ticks.map(|ticks| Duration::from_millis(ticks * 1000 / TICKS));
     Usage {
-        memory: bytes("VmRSS:"),
-        memory_peak: bytes("VmHWM:"),
-        memory_of_machine: of_machine(&read("/proc/meminfo")).map_or(0, |machine| machine.all),
+        memory: kibibytes(|status| status.vmrss),
+        memory_peak: kibibytes(|status| status.vmhwm),
+        memory_of_machine: of_machine().map_or(0, |machine| machine.all),
         is_memory_short: memory("self").iter().any(Room::is_short),
         user,
         system,
     }
 }
 
+/// Returns the memory that the node may use: the configured one, or that of its machine. It is 0 if unknown.
+pub(crate) fn memory_bytes(configured: Option<u64>) -> u64 {
+    configured.or_else(|| memory("self").iter().map(|room| room.all).min()).unwrap_or_default()
+}
+
 /// Returns the node's zone, and the memory that it may use.
-pub(crate) fn site(extras: &Extras) -> Site {
-    let found = || memory("self").iter().map(|room| room.all).min();
-    Site::new(extras.zone.clone(), extras.memory_bytes.or_else(found).unwrap_or_default())
+pub(crate) fn site(config: &NodeConfig) -> Site {
+    Site::new(config.zone.clone(), memory_bytes(config.memory_bytes))
 }
 
 /// Returns the operating system's name, release and architecture, if available.
@@ -56,14 +71,6 @@ pub(crate) fn host_usage(resources: &Resources) -> Arc<dyn Fn() -> Host + Send +
     })
 }
 
-/// Parses the user and system CPU time.
-fn of_processors(stat: &str) -> [Duration; 2] {
-    // The process name before the numbers may contain spaces and parentheses.
-    let numbers = stat.rsplit(')').next().unwrap_or_default();
-    let ticks = |at: usize| numbers.split_whitespace().nth(at)?.parse::<u64>().ok();
-    [11, 12].map(|at| Duration::from_millis(ticks(at).unwrap_or_default() * 1000 / TICKS))
-}
-
 /// Total and available memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
@@ -83,33 +90,31 @@ impl Room {
 /// Returns the memory of the machine, then of each enclosing control group that has a limit.
 /// `process` is a pid or `self`.
 pub fn memory(process: &str) -> Vec<Room> {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let groups = of_control_groups(&read(&format!("/proc/{process}/cgroup")), |group, name| {
+    let own =
+        ProcessCGroups::from_file(format!("/proc/{process}/cgroup")).map_or(vec![], |own| own.0);
+    let groups = of_control_groups(&own, |group, name| {
         fs::read_to_string(Path::new("/sys/fs/cgroup").join(group).join(name)).ok()
     });
-    of_machine(&read("/proc/meminfo")).into_iter().chain(groups).collect()
+    of_machine().into_iter().chain(groups).collect()
 }
 
-fn kibibytes(text: &str, name: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
-}
-
-fn of_machine(meminfo: &str) -> Option<Room> {
-    let (left, all) = (kibibytes(meminfo, "MemAvailable:")?, kibibytes(meminfo, "MemTotal:")?);
-    Some(Room { left, all })
+fn of_machine() -> Option<Room> {
+    let machine = Meminfo::from_file("/proc/meminfo").ok()?;
+    Some(Room { left: machine.mem_available?, all: machine.mem_total })
 }
 
 /// Returns the limits of the process's control group and its ancestors. `read` returns a file of a
 /// group.
-fn of_control_groups(own: &str, read: impl Fn(&Path, &str) -> Option<String>) -> Vec<Room> {
-    let of_version_1 = own.lines().find_map(|line| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        controllers.split(',').any(|name| name == "memory").then(|| Path::new("memory").join(group))
-    });
-    let of_version_2 = own.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let (own, files) =
-        of_version_1.map_or((of_version_2.into(), &VERSION_2), |own| (own, &VERSION_1));
+fn of_control_groups(
+    own: &[ProcessCGroup],
+    read: impl Fn(&Path, &str) -> Option<String>,
+) -> Vec<Room> {
+    let path = |group: &ProcessCGroup| PathBuf::from(group.pathname.trim_start_matches('/'));
+    let has_memory = |group: &&ProcessCGroup| group.controllers.iter().any(|it| it == "memory");
+    let of_version_1 =
+        own.iter().find(has_memory).map(|group| Path::new("memory").join(path(group)));
+    let of_version_2 = own.iter().find(|group| group.hierarchy == 0).map(path).unwrap_or_default();
+    let (own, files) = of_version_1.map_or((of_version_2, &VERSION_2), |own| (own, &VERSION_1));
     // A container sees its own group as the root.
     own.ancestors().filter_map(|group| of_control_group(files, |name| read(group, name))).collect()
 }
@@ -154,18 +159,8 @@ fn of_control_group(files: &MemoryFiles, read: impl Fn(&str) -> Option<String>) 
 mod tests {
     use super::*;
 
-    #[test]
-    fn cpu_times_are_parsed_after_the_process_name_in_proc_stat() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 9 0 0 0 250 31 0 0 20 0 3 0 55";
-        assert_eq!(of_processors(stat), [2500, 310].map(Duration::from_millis));
-    }
-
-    #[test]
-    fn available_memory_is_parsed_from_meminfo() {
-        let meminfo = "MemTotal:       24000 kB\nMemFree:  1 kB\nMemAvailable:    9000 kB\n";
-        let expected = Room { left: 9000 * 1024, all: 24_000 * 1024 };
-        assert_eq!(of_machine(meminfo), Some(expected));
-        assert_eq!(of_machine("MemTotal: 5 kB"), None);
+    fn of_control_groups(own: &str, read: impl Fn(&Path, &str) -> Option<String>) -> Vec<Room> {
+        super::of_control_groups(&ProcessCGroups::from_read(own.as_bytes()).unwrap().0, read)
     }
 
     #[test]

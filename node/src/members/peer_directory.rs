@@ -280,6 +280,11 @@ impl PeerDirectory {
             log: None,
             log_format: None,
             log_file: None,
+            // These describe a machine, or are not for every node. `values_on_disk` stays: its share may not fit either.
+            zone: None,
+            memory_bytes: None,
+            authority: None,
+            archive: None,
             ..config.clone()
         }
     }

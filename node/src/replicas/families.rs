@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use quorate_clerk::{Clerk, Message as ToClerk};
 use quorate_kvserver::{Command, Reply};
 use quorate_protocol::{
-    FeatureLevel, Name,
+    Name,
     families::{Choice, Families, Pattern, WISHES_MAX, Wishes},
 };
 use quorate_rsm::{Message as ToRsm, Outcome};
@@ -47,12 +47,6 @@ pub enum ChoiceError {
     /// The node has no log to record it in.
     #[error("this node has no replica of any keys yet: ask another node")]
     NoReplica,
-    /// A node of an older version is in the cluster.
-    #[error(
-        "families need feature level {}: upgrade all nodes, and see `quorate status`",
-        FeatureLevel::ONE_STORE
-    )]
-    FeatureLevel,
     /// There are too many patterns.
     #[error(
         "the store remembers at most {WISHES_MAX} patterns: forget a prefix that covers many of them"
@@ -97,9 +91,9 @@ impl Replicas {
         let Some([(_, Outcome::Done(Reply::Holdings(holdings)))]) = peeked.as_deref() else {
             return Err(ChoiceError::NoReplica);
         };
-        let mut wishes = Wishes::clone(&holdings.extras.families.wishes);
+        let mut wishes = Wishes::clone(&holdings.families.wishes);
         change(&mut wishes).then_some(()).ok_or(ChoiceError::TooMany)?;
-        if wishes == *holdings.extras.families.wishes {
+        if wishes == *holdings.families.wishes {
             return Ok(());
         }
         // Two choices of one millisecond must not count as one request.
@@ -111,7 +105,6 @@ impl Replicas {
                 tracing::info!("new wishes for families are recorded");
                 Ok(())
             }
-            Some([(_, Outcome::Done(_))]) => Err(ChoiceError::FeatureLevel),
             _ => Err(ChoiceError::Unknown),
         }
     }

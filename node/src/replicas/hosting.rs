@@ -15,7 +15,7 @@ use quorate_persistence::{
 };
 use quorate_placement::{Config as PlacementConfig, Message as ToPlacement, Order};
 use quorate_protocol::{
-    Configuration, Division, FeatureLevel, GroupId, Incarnation, Name, NodeId, Role, ShardingStage,
+    Configuration, Division, GroupId, Incarnation, Name, NodeId, Role, ShardingStage,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_runtime::{Mailbox, Sender};
@@ -120,31 +120,12 @@ struct Hosting {
     admissions: UnboundedSender<Begin>,
 }
 
-/// Starts the replicas that the data directory lists, and a task that follows the plan from then on.
+/// Starts the replicas that the data directory lists, and a task that follows the plan from then on. Each replica gives its
+/// entries to `archiver`, and leaves its values to `cold`.
 ///
 /// # Errors
 /// A file of the directory is unreadable, or a replica cannot start.
-pub fn spawn(services: Services, config: HostingConfig) -> Result<Hosted, HostingError> {
-    spawn_at(Site::default(), services, config)
-}
-
-/// Like [`spawn`], for a node with a zone and a size.
-///
-/// # Errors
-/// As for [`spawn`].
-pub fn spawn_at(
-    site: Site,
-    services: Services,
-    config: HostingConfig,
-) -> Result<Hosted, HostingError> {
-    spawn_followed(site, None, None, services, config)
-}
-
-/// Like [`spawn_at`]. Each replica gives its entries to `archiver`, and leaves its values to `cold`.
-///
-/// # Errors
-/// As for [`spawn`].
-pub fn spawn_followed(
+pub fn spawn(
     site: Site,
     archiver: Option<Mailbox<ToArchiver>>,
     cold: Option<ColdTier>,
@@ -316,9 +297,6 @@ impl Hosting {
         // The node order in the settings decides which migrator acts first.
         machines = self.settings.groups.get(&group).cloned().unwrap_or(machines);
         let mut config = (self.settings.config)(group, machines);
-        if !self.settings.groups.contains_key(&group) {
-            config.level_min = FeatureLevel::GROWTH;
-        }
         if !formation.lives.is_empty() {
             config.nodes = formation.voters.iter().copied().collect();
             config.generations = formation.lives.clone();

@@ -239,7 +239,7 @@ fn spawn(
     view: MembershipView,
     is_placed: Published<bool>,
 ) -> AbortHandle {
-    let (nodes, level_min) = (config.machines(), config.level_min);
+    let nodes = config.machines();
     let supports = config.rsm.supports.min(config.agreed_level_max);
     pending.spawn(move |ctx| {
         // Must be nonzero, since 0 means "no request".
@@ -248,7 +248,7 @@ fn spawn(
         let Admission { state, replica } = Admission::clone(&view.admission.get());
         let configuration = Option::clone(&view.configuration.get());
         let up = view.reachable.get().as_ref().clone();
-        let core = Membership::new(config, state).at_least(level_min);
+        let core = Membership::new(config, state);
         let core = core.knowing(replica, configuration, up);
         MembershipActor::new(if *is_placed.get() { core.placed() } else { core }, wiring.clone())
     })

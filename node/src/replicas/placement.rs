@@ -16,12 +16,10 @@ use quorate_placement::{
 };
 use quorate_protocol::{GroupId, Name, Role, families::FamilyReport};
 use quorate_rsm::{
-    Answers, Changed, Message as ToRsm, Outcome, Placing, Request, StateMachine, Status, Submit,
+    Answers, Changed, Message as ToRsm, Outcome, Placing, ReplicatedMachine, Request, Status,
+    Submit,
 };
-use quorate_runtime::{
-    Effects, Mailbox, Node, Peers, PendingActor, Sender,
-    internal::{disk_ledger, run_time},
-};
+use quorate_runtime::{Effects, Mailbox, Node, Peers, PendingActor, Sender};
 use quorate_shardmaster::{Command, Reply, Setting, Site};
 use tokio::{
     sync::{
@@ -163,7 +161,7 @@ impl Effects<Placer> for Wiring {
             Outbound::Wish(group, wishes) => _ = self.shares.send((group, ToStore::Wish(wishes))),
             Outbound::Families(families) => {
                 if let Some(clerk) = &self.services.clerk {
-                    clerk.send(me, ToClerk::families(families.clone()));
+                    clerk.send(me, ToClerk::Families(families.clone()));
                 }
                 self.routing.update(|now| now.families = families);
             }
@@ -190,7 +188,7 @@ impl Effects<Placer> for Wiring {
     }
 }
 
-pub(super) fn submit<M: StateMachine>(
+pub(super) fn submit<M: ReplicatedMachine>(
     rsm: &Mailbox<ToRsm<M>>,
     me: Name,
     (client_id, serial): (u64, u64),
@@ -304,10 +302,11 @@ impl Busy {
     fn measure(&mut self, node: &Node) -> u8 {
         // The actors that write files mostly wait.
         let computes = |Name { group, role, .. }| {
-            group != MASTERS && !matches!(role, Role::Journal | Role::Files)
+            group != MASTERS
+                && !matches!(role, Role::Journal | Role::Files | Role::Fetcher | Role::Scanner)
         };
         let actors = node.mailboxes().into_iter().filter(|actor| computes(actor.name()));
-        let now: (Duration, _) = (actors.map(|actor| run_time(&actor)).sum(), node.uptime());
+        let now: (Duration, _) = (actors.map(|actor| actor.run_time()).sum(), node.uptime());
         let (spent, at) = std::mem::replace(&mut self.last, now);
         let part = |time: Duration| time.div_duration_f64(Self::WINDOW);
         self.share = (self.share + part(now.0.saturating_sub(spent))) / (1.0 + part(now.1 - at));
@@ -376,7 +375,7 @@ async fn survey(services: &Services, replicas: &Replicas, busy: &mut Busy, me: N
     let shards = survey.replicas.values_mut().flat_map(|replica| &mut replica.shards);
     let mut own = Resources::default();
     own.busy_percent = busy.measure(&services.node);
-    let disk = disk_ledger(&services.node);
+    let disk = services.node.disk_ledger();
     (own.room_bytes, own.is_full) = (disk.room_for_moves(), disk.is_full());
     shards.flat_map(|it| &mut it.memory).for_each(|it| it.resources = Some(own));
     survey
@@ -396,10 +395,9 @@ fn shards(answers: Answers<OfStore>) -> Option<ShardsReport> {
         sizes: sizes.collect(),
         partners: holdings.partners.clone(),
         may_borrow: holdings.may_borrow,
-        memory: Some(memory(&holdings.extras.memory)),
-        keys: holdings.extras.keys.clone(),
-        families: (!holdings.extras.keys.is_empty())
-            .then(|| FamilyReport::clone(&holdings.extras.families)),
+        memory: Some(memory(&holdings.memory)),
+        keys: holdings.keys.clone(),
+        families: (!holdings.keys.is_empty()).then(|| FamilyReport::clone(&holdings.families)),
         large_keys: view
             .moving
             .iter()

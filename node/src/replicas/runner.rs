@@ -112,24 +112,23 @@ impl Runner {
         let (services, facilities) = (services.clone(), self.facilities.clone());
         let follow = self.archiver.as_ref().map(quorate_archiver::follow);
         let start = move || {
-            let (store, rsm) = kv_group_with(&services, &config, facilities);
+            let store = kv_group_with(&services, &config, facilities);
             // This comes before the replica's first step, so the archiver misses no entry.
-            follow.into_iter().for_each(|follow| rsm.send(rsm.name(), follow.into()));
-            (store, rsm)
+            let rsm = &store.group.rsm;
+            follow.into_iter().for_each(|follow| rsm.send(rsm.name(), ToRsm::Archiving(follow)));
+            store
         };
         let threads = self.threads.iter_mut().map(|(_, groups)| groups);
         if let Some(groups) = threads.min_by_key(|groups| (!groups.contains(&group), groups.len()))
         {
             groups.insert(group);
         }
-        let (store, rsm) = self.on_thread_of(group, start)?;
+        let store = self.on_thread_of(group, start)?;
+        let rsm = store.group.rsm.clone();
         let started = (store.group.inboxes.clone(), store.group.replica.clone());
-        self.set.update(|set| {
-            set.stores.insert(group, Arc::new(store));
-            set.rsms.insert(group, rsm.clone());
-        });
+        self.set.update(|set| _ = set.stores.insert(group, Arc::new(store)));
         if let Some(listener) = Option::clone(&self.listener.get()) {
-            rsm.send(rsm.name(), ToRsm::Listen(Some(listener)).into());
+            rsm.send(rsm.name(), ToRsm::Listen(Some(listener)));
         }
         Ok(started)
     }
@@ -139,7 +138,6 @@ impl Runner {
         let (mut membership, mut store) = (None, None);
         self.set.update(|set| {
             (membership, store) = (set.memberships.remove(&group), set.stores.remove(&group));
-            set.rsms.remove(&group);
         });
         membership.inspect(|membership| membership.abort.abort());
         let aborts = store.map(|store| store.group.aborts.clone()).unwrap_or_default();

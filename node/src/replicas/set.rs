@@ -15,14 +15,14 @@ use quorate_protocol::{
     families::Families,
     log::{Index, Request},
 };
-use quorate_rsm::{Archiving, Changed, Checksum, Message as ToRsm};
+use quorate_rsm::{Changed, Checksum, Message as ToRsm};
 use quorate_runtime::{Mailbox, Sender};
 use quorate_shardmaster::ShardMaster;
 use tokio::task::AbortHandle;
 
 use crate::{
     group::{
-        actors::{Group, KvGroup, KvRsm},
+        actors::{Group, KvGroup},
         settings::MASTERS,
     },
     published::Published,
@@ -45,8 +45,6 @@ pub struct Replicas {
 #[derive(Clone, Default)]
 pub(super) struct ReplicaSet {
     pub(super) stores: BTreeMap<GroupId, Arc<KvGroup>>,
-    /// The rsms of `stores`.
-    pub(super) rsms: BTreeMap<GroupId, KvRsm>,
     pub(super) master: Option<Arc<Group<ShardMaster>>>,
     /// One per group, including groups that have not admitted the node yet.
     pub(super) memberships: BTreeMap<GroupId, Membership>,
@@ -135,12 +133,6 @@ impl Replicas {
         self.set().stores.iter().map(|(group, store)| (*group, store.group.rsm.clone())).collect()
     }
 
-    /// The address of one of them for an archiver.
-    #[doc(hidden)]
-    pub fn archiving(&self, group: GroupId) -> Option<Sender<Archiving>> {
-        self.set().rsms.get(&group).map(Mailbox::sender)
-    }
-
     /// The replica of the shardmaster, if it has started.
     pub fn master(&self) -> Option<Arc<Group<ShardMaster>>> {
         self.set().master.clone()
@@ -217,7 +209,7 @@ impl Replicas {
         listener: impl Fn() -> Option<Sender<Changed<Changes>>>,
         me: Name,
     ) {
-        self.set().rsms.values().for_each(|rsm| rsm.send(me, ToRsm::Listen(listener()).into()));
+        self.rsms().values().for_each(|rsm| rsm.send(me, ToRsm::Listen(listener())));
     }
 
     /// Returns a sender that triggers a checkpoint on every replica.

@@ -73,7 +73,7 @@ use std::{
 
 pub use config::Config;
 use quorate_rsm::machine::ReplicatedMachine;
-pub use quorate_rsm::{At, Restore, Restoring, StateMachine, Writer, machine};
+pub use quorate_rsm::{At, Writer, machine};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::{
     mpsc::{UnboundedSender, unbounded_channel},

@@ -78,7 +78,7 @@ async fn serve<M: ReplicatedMachine>(
     orders: &mut UnboundedReceiver<Order<M>>,
     started: &mut Option<oneshot::Sender<()>>,
 ) -> Result<Option<oneshot::Sender<()>>, NodeError> {
-    let resources = open(config.to_node_config()?.into())?;
+    let resources = open(config.to_node_config()?)?;
     let (failed, mut failure) = unbounded_channel();
     let gone = failed.clone();
     let gate = Arc::new(OnceLock::<Gate>::new());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_clerk::{Administered, Message as ToClerk, Outcome};
+use quorate_clerk::{CallOutcomes, Message as ToClerk, Outcome};
 use quorate_protocol::Name;
 use quorate_runtime::Mailbox;
 use quorate_shardmaster::{Command, Reply};
@@ -18,7 +18,7 @@ pub(super) async fn form(clerk: Mailbox<ToClerk>, sharding: Sharding, me: Name) 
     let call = async |command: Command| {
         let calls = vec![(0, command)];
         let asked = |reply| clerk.send(me, ToClerk::Administer { calls, reply });
-        let outcomes: Administered = ask(asked).await?;
+        let outcomes: CallOutcomes = ask(asked).await?;
         match outcomes.into_iter().next() {
             Some((_, Outcome::Done(reply))) => Some(reply),
             _ => None,

@@ -3,7 +3,6 @@
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use quorate_protocol::cold::Transit;
-use quorate_runtime::internal::ledger;
 
 use super::{ColdTier, STEPS, TESTING_BYTES, lock};
 
@@ -43,7 +42,6 @@ impl ColdTier {
     }
 
     /// Makes room for a log that waits for a checkpoint, and returns whether the system has none left for it.
-    #[doc(hidden)]
     pub fn is_exhausted_by(&self, log_bytes: u64) -> bool {
         let is_pressed = log_bytes > self.log_bytes_max() && self.is_under_pressure();
         // The cache goes first.
@@ -55,7 +53,7 @@ impl ColdTier {
     /// Keeps the cache below its share for a while: by the ledger's overdraft, and by this much for a moment's work.
     pub(super) fn lend(&self, bytes: u64) {
         let step = (self.0.budget_bytes / STEPS).max(1);
-        let bytes = (bytes + ledger(&self.0.node).overdraft() + step / 2) / step * step;
+        let bytes = (bytes + self.0.node.ledger().overdraft() + step / 2) / step * step;
         let lent = self.0.lent_bytes.load(Relaxed);
         if bytes == 0 && lent == 0 {
             return;

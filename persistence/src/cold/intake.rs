@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use quorate_protocol::Name;
 use quorate_runtime::{
     DecodeError, Envelope, Inbox, Node, Transport,
-    internal::{Charge, Kind},
+    ledger::{Charge, Kind},
 };
 
 use super::{ColdTier, lock};
@@ -40,7 +40,6 @@ impl Intake {
     }
 
     /// Creates an open intake that charges each byte this often.
-    #[doc(hidden)]
     pub fn of_node(node: &Node, copies: u64) -> Intake {
         let charge = Charge::new(node, Kind::Backlog);
         let (received, loading, lag, is_hung, is_closed) = Default::default();
@@ -75,13 +74,11 @@ impl Intake {
     }
 
     /// Notes the bytes that have arrived since the oldest message that a busy replica has not handled.
-    #[doc(hidden)]
     pub fn note_lag(&self, bytes: Option<u64>, is_hung: bool) {
         self.update(|it| (it.lag, it.is_hung) = (bytes, is_hung));
     }
 
     /// The bytes of all entries that have arrived.
-    #[doc(hidden)]
     pub fn received(&self) -> u64 {
         lock(&self.0).received
     }

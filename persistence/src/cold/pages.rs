@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_protocol::{
-    Name,
+    Name, Role,
     cold::{Block, BlockFile, ColdImage, Hole, Pager, Transit},
     planted_bugs::{Bug, is_planted},
 };
@@ -109,7 +109,7 @@ impl PageFiles {
 
 impl ColdTier {
     fn at_fetcher(&self, work: fn(&ColdTier) -> Result<(), DiskError>) {
-        let (tier, me) = (self.clone(), Name::fetcher(self.0.node.id()));
+        let (tier, me) = (self.clone(), Name::of_node(self.0.node.id(), Role::Fetcher));
         self.0
             .fetcher
             .send(me, Fetch::new(vec![], || ()).with_chore(move || tier.report(work(&tier))));

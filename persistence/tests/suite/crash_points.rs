@@ -9,7 +9,7 @@ use quorate_persistence::{
     FileError, Journal, JournalError, JournalOptions, SimDisk, read_atomic, write_atomic,
 };
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{OPTIONS, REUSED, ZERO_FILLED, dir, open_with, segments};

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use quorate_persistence::{
     DataDir, Disk, Expected, JournalActor, JournalEvent, JournalMessage, JournalOptions,
-    JournalSubscribers, ReuseSegments, SimDisk,
+    JournalSubscribers, SimDisk,
 };
 use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_runtime::{Fatal, Limits, Mailbox, Node, PendingActor, Sender};
@@ -93,7 +93,7 @@ impl Journals {
     }
 
     pub(crate) fn allow_reuse(&self) {
-        self.actor.send_aside(ReuseSegments::default());
+        self.actor.send(self.actor.name(), JournalMessage::Reuse);
     }
 
     pub(crate) fn open(&self, group: u32) {

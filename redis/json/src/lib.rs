@@ -13,7 +13,6 @@
 //! assert_eq!(edits.apply(&text)?, br#"{"tags":["b"],"n":1000.0}"#);
 //! # Ok::<(), quorate_json::Error>(())
 //! ```
-#![doc(hidden)]
 
 mod compact;
 mod edits;

@@ -1,11 +1,13 @@
 //! The regular expressions of `=~`. A long string is stored in pieces, and a search reads only those that it reaches.
 
+// Only for its version: see Cargo.toml.
 use regex_automata::{
     MatchKind, Span,
     hybrid::dfa::DFA,
     nfa::thompson::{self, pikevm::PikeVM},
     util::{prefilter::Prefilter, start, syntax},
 };
+use regex_syntax as _;
 
 use crate::Node;
 

@@ -6,7 +6,7 @@ use quorate_json::{
     DEPTH_MAX, Document, Edits, Error, Items, Layout, Node, Path, Type, compact, keep_outermost,
     store,
 };
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 
@@ -297,7 +297,7 @@ fn long_strings_compare_like_their_values() {
         let common = "a\u{1}\"\n".repeat(*[0, 157, 158, 500].choose(&mut rng).unwrap());
         let [one, other] = [(); 2].map(|()| {
             let parts = ["\u{1f}", "\t", "\\", "!", "é", &"z".repeat(3000)].map(str::to_owned);
-            common.clone() + &String::from_iter(parts.choose_multiple(&mut rng, 2).cloned())
+            common.clone() + &String::from_iter(parts.sample(&mut rng, 2).cloned())
         });
         let stored = Stored::of(&text(&json!([one, other])));
         for (sign, holds) in [("<", one < other), ("==", one == other)] {

@@ -18,7 +18,6 @@
 
 mod code;
 mod compiler;
-mod deprecated;
 mod json_settings;
 mod lexer;
 mod library;

@@ -29,7 +29,6 @@ pub enum Value {
     /// `cjson.null`: a null that a table can store.
     Null,
     /// A local captured by closures. Scripts never see this variant.
-    #[doc(hidden)]
     Shared(Rc<RefCell<Value>>),
 }
 

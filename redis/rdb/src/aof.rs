@@ -219,7 +219,6 @@ pub fn replay(
 }
 
 /// The search module logs its commands under names of their own, such as `FT._CREATEIFNX`.
-#[doc(hidden)]
 pub fn plain_index_command(mut args: Vec<Bytes>) -> Vec<Bytes> {
     if let Some(rest) = args[0].strip_prefix(b"FT._")
         && let Some(name) = rest.strip_suffix(b"IFNX").or(rest.strip_suffix(b"IFX"))

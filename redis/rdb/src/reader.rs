@@ -44,7 +44,6 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// Takes the commands that define the file's indexes. These precede its first item.
-    #[doc(hidden)]
     pub fn take_indexes(&mut self) -> Vec<Vec<Bytes>> {
         std::mem::take(&mut self.indexes)
     }

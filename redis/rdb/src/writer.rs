@@ -136,7 +136,6 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes the indexes that these commands define. Call it before the first key.
-    #[doc(hidden)]
     pub fn push_indexes(&mut self, commands: &[Vec<Bytes>]) -> io::Result<()> {
         let aliases = |schema: &Schema| {
             let own = commands
@@ -184,7 +183,6 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes a key that has `count` elements of the type `kind`, in place of the record's value. See [`Object::elements_of`].
-    #[doc(hidden)]
     pub fn push_elements(
         &mut self,
         record: &KeyRecord,

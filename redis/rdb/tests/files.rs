@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_rdb::{Error, Item, Reader, Unsupported, Writer, aof};
 use quorate_redis::{Database, KeyRecord, OfflineStore};
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 type Summary = (Database, Bytes, u64, Option<u64>);

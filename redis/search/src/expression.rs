@@ -14,7 +14,7 @@ use crate::{
     limits::{DEPTH_MAX, PROPERTIES_MAX},
     plan::metres,
     query::Parameters,
-    text::{folded, take_word},
+    text::{folded, take_word, upper_case},
 };
 
 /// The longest text that a function makes.
@@ -227,11 +227,7 @@ fn call(name: &str, args: &[Cell]) -> Result<Cell, Error> {
         | "parsetime" => Ok(calendar(name, args).unwrap_or_default()),
         "to_str" => Ok(Cell::Text(text)),
         "lower" => Ok(Cell::Text(folded(&text).into())),
-        "upper" => Ok(Cell::Text(
-            str::from_utf8(&text)
-                .map_or_else(|_| text.to_ascii_uppercase(), |it| it.to_uppercase().into())
-                .into(),
-        )),
+        "upper" => Ok(Cell::Text(upper_case(&text).into())),
         "strlen" => Ok(Cell::Number(text.len() as f64)),
         "startswith" => Ok(Cell::of_truth(text.starts_with(&other))),
         "contains" => Ok(Cell::Number(

@@ -8,7 +8,6 @@
 //! INDEX-1. A reply depends only on the documents: not on the order in which they were indexed, nor on how they are divided
 //!     among groups. Sums have a fixed order, and keys break ties. Held by `random_queries_equal_a_plain_scan`.
 //! INDEX-2. The value of a parameter is never read as the syntax of a query. Held by `parameters_are_never_syntax`.
-#![doc(hidden)]
 
 mod aggregation;
 mod arguments;

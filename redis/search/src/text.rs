@@ -1,5 +1,9 @@
 //! Words: how a text is divided into them, their stems, and the patterns that match them.
 
+use icu_casemap::CaseMapper;
+// Only for its version: see Cargo.toml.
+use icu_casemap_data as _;
+use icu_locale_core::LanguageIdentifier;
 use rust_stemmers::{Algorithm, Stemmer};
 
 /// Redis leaves these out of an index, unless it has a list of its own.
@@ -36,11 +40,23 @@ pub(crate) fn stem(algorithm: Algorithm, word: &[u8]) -> Vec<u8> {
 /// The text in lower case.
 pub(crate) fn folded(text: &[u8]) -> Vec<u8> {
     match str::from_utf8(text) {
-        // `str::to_lowercase` spells a last sigma differently, so that a prefix would not match.
         Ok(text) if !text.is_ascii() => {
-            String::from_iter(text.chars().flat_map(char::to_lowercase)).into_bytes()
+            // Letter by letter, since a last sigma is spelled differently, and a prefix would not match. Only İ becomes two.
+            let lower = |letter| CaseMapper::new().simple_lowercase(letter);
+            String::from_iter(text.replace('İ', "i\u{307}").chars().map(lower)).into_bytes()
         }
         _ => text.to_ascii_lowercase(),
+    }
+}
+
+/// The text in upper case.
+pub(crate) fn upper_case(text: &[u8]) -> Vec<u8> {
+    match str::from_utf8(text) {
+        Ok(text) => CaseMapper::new()
+            .uppercase_to_string(text, &LanguageIdentifier::UNKNOWN)
+            .as_bytes()
+            .to_vec(),
+        Err(_) => text.to_ascii_uppercase(),
     }
 }
 
@@ -160,7 +176,24 @@ pub(crate) fn nearness(word: &[u8], most: usize) -> impl FnMut(&[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::nearness;
+    use super::*;
+
+    /// Replicas of two builds must find the same. Other stems need a feature level.
+    #[test]
+    fn stems_are_pinned() {
+        use Algorithm::*;
+        for (algorithm, word, expected) in [
+            (English, "generously", "generous"),
+            (English, "skies", "sky"),
+            (German, "häuser", "haus"),
+            (French, "continuellement", "continuel"),
+            (Spanish, "corriendo", "corr"),
+            (Russian, "книгами", "книг"),
+            (Greek, "αντίθετε", "αντιθετ"),
+        ] {
+            assert_eq!(String::from_utf8(stem(algorithm, word.as_bytes())).unwrap(), expected);
+        }
+    }
 
     fn distance(one: &[char], other: &[char]) -> usize {
         let ([a, one_rest @ ..], [b, other_rest @ ..]) = (one, other) else {

@@ -1,12 +1,7 @@
-//! What a call says about its connection, besides its arguments. It requires feature level 9.
-//!
-//! An attachment follows the name in [`RedisCall::user`], behind a zero byte, which no name has. So it travels wherever its
-//! call does, and a role that ignores it executes the plain command.
+//! What a call says about its connection, besides its arguments. A role that ignores it executes the plain command.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-
-use crate::RedisCall;
 
 /// One life of a node's gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -77,7 +72,7 @@ pub struct Subscribers {
     pub shard_channels: Vec<(Bytes, u64)>,
 }
 
-/// See the module.
+/// What a call says about its connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
     /// For a blocking command.
@@ -88,7 +83,7 @@ pub struct Attachment {
     pub tells_reads: bool,
     /// For a script.
     pub subscribers: Subscribers,
-    /// For a command on JSON or indexes. Requires feature level 10.
+    /// For a command on JSON or indexes.
     #[serde(default, skip_serializing_if = "ForModule::is_unused")]
     pub module: ForModule,
 }
@@ -105,55 +100,5 @@ pub struct ForModule {
 impl ForModule {
     fn is_unused(&self) -> bool {
         *self == ForModule::default()
-    }
-}
-
-fn name_len(call: &RedisCall) -> usize {
-    call.user.iter().position(|byte| *byte == 0).unwrap_or(call.user.len())
-}
-
-/// The name in [`RedisCall::user`].
-pub(crate) fn user_name(call: &RedisCall) -> Bytes {
-    call.user.slice(..name_len(call))
-}
-
-impl Attachment {
-    /// Returns the attachment of a call, if it has one.
-    pub fn of(call: &RedisCall) -> Option<Attachment> {
-        quorate_protocol::decode(call.user.get(name_len(call) + 1..)?).ok()
-    }
-
-    /// Changes the attachment of a call.
-    pub fn change(call: &mut RedisCall, change: impl FnOnce(&mut Attachment)) {
-        let mut attachment = Attachment::of(call).unwrap_or_default();
-        change(&mut attachment);
-        Attachment::remove(call);
-        if attachment != Attachment::default() {
-            call.user =
-                [&call.user[..], &[0], &quorate_protocol::encode(&attachment)].concat().into();
-        }
-    }
-
-    /// Removes the attachment of a call.
-    pub fn remove(call: &mut RedisCall) {
-        call.user.truncate(name_len(call));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn attachment_leaves_the_users_name_alone() {
-        let mut call = RedisCall { user: "ada".into(), ..RedisCall::default() };
-        assert_eq!(Attachment::of(&call), None);
-        Attachment::change(&mut call, |it| it.tells_reads = true);
-        Attachment::change(&mut call, |it| it.subscribers.channels.push(("a\0b".into(), 0)));
-        let found = Attachment::of(&call).unwrap();
-        assert!(found.tells_reads && found.subscribers.channels.len() == 1);
-        assert_eq!(user_name(&call), "ada");
-        Attachment::remove(&mut call);
-        assert_eq!(call.user, "ada");
     }
 }

@@ -1,12 +1,12 @@
 //! A command and its client context.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use quorate_protocol::FeatureLevel;
 
 use crate::{
-    Database, Key,
+    Attachment, Database, Key,
     commands::{self, StoreCommand},
 };
 
@@ -27,9 +27,10 @@ pub struct RedisCall {
     /// first range is all slots, the second holds the node's number, and the rest are the slots
     /// that the node leads.
     pub slots: Vec<(u16, u16)>,
-    /// For a script or a blocking command: the user whose rules apply. Empty means no limits. A gateway may add data of its own
-    /// behind a zero byte.
+    /// For a script or a blocking command: the user whose rules apply. Empty means no limits.
     pub user: Bytes,
+    /// What it says about its connection.
+    pub attachment: Option<Arc<Attachment>>,
     /// The encoding of the call and its reply.
     pub form: Form,
     /// The cached command table row.
@@ -76,26 +77,40 @@ impl fmt::Debug for Row {
 /// The encoding of a command in the log or on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
-    /// Readable by every version that supports the command.
+    /// Encoded by number.
     #[default]
-    Readable,
+    Numbered,
     /// Encoded by name.
     Named,
     /// Encoded as a legacy operation, with a legacy reply.
     Old,
-    /// Encoded by number. Requires [`RedisCall::NUMBERED`].
-    Numbered,
 }
 
 impl RedisCall {
-    /// The first feature level at which the log encodes commands by number.
-    pub const NUMBERED: FeatureLevel = FeatureLevel(2);
-
     /// Creates a call in database 0 without a timestamp.
     pub fn new(args: Vec<Bytes>) -> RedisCall {
         let mut call = RedisCall { row: Row::of(&args), args, ..RedisCall::default() };
         call.is_read = call.command().is_some_and(|command| command.only_reads(&call.args));
         call
+    }
+
+    /// Creates the call with which all groups of a sharded store swap the numbers of two databases.
+    pub fn renumber(one: Bytes, other: Bytes) -> RedisCall {
+        let command = &commands::config::RENUMBER;
+        let args = vec![Bytes::from_static(command.name.as_bytes()), one, other];
+        RedisCall { args, row: command.into(), ..RedisCall::default() }
+    }
+
+    /// Whether it was made by [`RedisCall::renumber`].
+    pub fn is_renumber(&self) -> bool {
+        self.row.0.is_some_and(|row| std::ptr::eq(row, &commands::config::RENUMBER))
+    }
+
+    /// Changes its attachment. An empty one is dropped.
+    pub fn attach(&mut self, change: impl FnOnce(&mut Attachment)) {
+        let mut attachment = self.attachment.take().map(Arc::unwrap_or_clone).unwrap_or_default();
+        change(&mut attachment);
+        self.attachment = (attachment != Attachment::default()).then(|| attachment.into());
     }
 
     /// Returns the table row of the top-level command.
@@ -116,13 +131,6 @@ impl RedisCall {
     /// Like [`RedisCall::may_grow`], in a store of this feature level.
     pub fn may_grow_at(&self, level: FeatureLevel) -> bool {
         self.command().is_some_and(|command| command.may_grow(level))
-    }
-
-    /// Whether the call only removes whole keys.
-    pub fn only_removes(&self) -> bool {
-        const REMOVE: [&str; 7] =
-            ["del", "delex", "delifeq", "flushall", "flushdb", "getdel", "unlink"];
-        self.command().is_some_and(|command| REMOVE.contains(&command.name))
     }
 
     /// Returns the size of the arguments in bytes, plus a fixed overhead for each.

@@ -45,10 +45,10 @@ mod call;
 mod catalog;
 pub mod commands;
 mod delta;
-mod deprecated;
 mod event_classes;
 mod hash_slot;
 mod keyspace;
+mod legacy;
 mod limits;
 mod number;
 mod numbering;
@@ -67,6 +67,18 @@ mod store;
 pub mod users;
 mod value;
 
+pub use crate::{
+    attachment::{Attachment, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting},
+    commands::waiters,
+    event_classes::{EventClassError, EventClasses},
+    probing::{Probing, Progress},
+    store::{
+        PREFETCH_KEYS_MAX,
+        changes::{Mark, Touched},
+        key_hash::hash,
+    },
+    value::take_reads,
+};
 pub use call::{Form, RedisCall, Row};
 pub use commands::dump::Flavor;
 pub use delta::{Delta, DeltaError, DeltaRestore};
@@ -83,27 +95,10 @@ pub use snapshot::{CHUNK_BYTES_MAX, Chunks, Entries, FORMAT, Snapshot};
 pub use snapshot_layout::is_plain;
 pub use snapshot_restore::{DecodeError, Restore};
 pub use store::{
-    ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Capacity, Changes,
-    CollectionPart, Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, EditList,
-    Entry, EvictionPolicy, Forecast, Frozen, Function, FunctionLibraries, KeyEvent, Kind,
+    ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, Capacity, Changes, CollectionPart,
+    Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, EditList, Entry,
+    EvictionPolicy, Forecast, Frozen, Function, FunctionLibraries, KeyEvent, Kind,
     LIBRARIES_BYTES_MAX, Listed, MemoryLimit, Need, Neighbours, Placer, RemoteCalls, Share, Slot,
-    Slots, Store, Stretches, Text, Totals, Unsaved, hash,
+    Slots, Store, Stretches, Text, Totals, Unsaved,
 };
 pub use value::{Publication, Value};
-
-/// What only Quorate's own crates need. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        attachment::{Attachment, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting},
-        commands::waiters,
-        event_classes::{EventClassError, EventClasses},
-        probing::{Probing, Progress},
-        store::{
-            PREFETCH_KEYS_MAX,
-            changes::{Mark, Touched},
-            key_hash::hash,
-        },
-        value::take_reads,
-    };
-}

@@ -94,7 +94,6 @@ impl Object {
 
     /// Encodes one part of a list, a set, a sorted set or a hash for an RDB file, where it can follow the other parts.
     /// Returns the type byte, the number of elements, and those. It is `None` for a part that cannot stand alone.
-    #[doc(hidden)]
     pub fn elements_of(pair: &Pair) -> Option<(u8, usize, Vec<u8>)> {
         let part = pair.extras.part.filter(|part| !part.has_deadlines(&pair.value))?;
         let collection =

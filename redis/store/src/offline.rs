@@ -85,7 +85,6 @@ impl OfflineStore {
     }
 
     /// The commands that define its indexes.
-    #[doc(hidden)]
     pub fn index_commands(&self) -> impl Iterator<Item = Vec<Bytes>> {
         self.store.users().index_commands()
     }

@@ -14,7 +14,7 @@ pub struct Pair {
     pub value: Bytes,
     /// Its version.
     pub version: Version,
-    /// Optional attributes. Requires feature level 1.
+    /// Optional attributes.
     #[serde(default, skip_serializing_if = "PairExtras::is_none")]
     pub extras: PairExtras,
 }

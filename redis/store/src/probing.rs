@@ -10,14 +10,13 @@ use std::collections::BTreeMap;
 
 use quorate_protocol::{
     decode, encode,
-    internal::{Flaw, has_flaw},
+    planted_bugs::{Bug, is_planted},
 };
 use quorate_search::{Found, Request, Statistics};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     HASH_SLOT_COUNT, RedisCall, Store, Value,
-    attachment::Attachment,
     commands::search::{finish, prepare, refusal, sum},
 };
 
@@ -47,15 +46,13 @@ struct Sighting {
 
 impl RedisCall {
     /// Whether it is a clerk's probe of one group.
-    #[doc(hidden)]
     pub fn is_probe(&self) -> bool {
-        self.is_search() && Attachment::of(self).is_some_and(|it| it.module.probe.is_some())
+        self.is_search() && self.attachment.as_ref().is_some_and(|it| it.module.probe.is_some())
     }
 }
 
 impl Store {
     /// Whether a search would have to wait for its index to be built.
-    #[doc(hidden)]
     pub fn awaits_index(&self, call: &RedisCall) -> bool {
         call.is_search()
             && !call.args[0].eq_ignore_ascii_case(b"ft.info")
@@ -63,7 +60,6 @@ impl Store {
     }
 
     /// Answers a probe for a group that serves these sorted hash slots. `is_locked` says that some of its keys are lent.
-    #[doc(hidden)]
     pub fn sight(
         &self,
         call: &RedisCall,
@@ -71,13 +67,13 @@ impl Store {
         is_locked: bool,
     ) -> Value {
         let Probe { since, statistics } =
-            Attachment::of(call).and_then(|it| it.module.probe).unwrap_or_default();
+            call.attachment.as_ref().and_then(|it| it.module.probe.clone()).unwrap_or_default();
         let (mut stamp, mut is_valid) = (0, !is_locked);
         let found = prepare(self, call).and_then(|(schema, request)| {
             let is_unchanged;
             (stamp, is_unchanged) =
                 self.stamp((schema, &request), since.filter(|_| request.reads_documents()));
-            let is_unchanged = is_unchanged || since.is_some() && has_flaw(Flaw::SearchReadOnce);
+            let is_unchanged = is_unchanged || since.is_some() && is_planted(Bug::SearchReadOnce);
             is_valid &= is_unchanged || !request.reads_documents();
             let needs_statistics = statistics.is_none() && request.needs_statistics();
             match is_valid || needs_statistics || !request.reads_documents() {
@@ -134,7 +130,7 @@ impl Probing {
                 since: last.get(at).and_then(|it| it.stamp),
                 statistics: self.statistics.clone(),
             };
-            Attachment::change(&mut call, |it| it.module.probe = Some(probe));
+            call.attach(|it| it.module.probe = Some(probe));
             call
         };
         self.slots.iter().enumerate().map(probe).collect()

@@ -39,12 +39,11 @@ pub(crate) const NUMBERS: [Number; 3] = [
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// Requires feature level 5.
     pub(crate) hides_cluster: bool,
     /// In the order of [`NUMBERS`].
     pub(crate) numbers: [u64; NUMBERS.len()],
     pub(crate) numbering: Numbering,
-    /// `None` until a client sets them. Requires feature level 9, like the next field.
+    /// `None` until a client sets them.
     pub(crate) event_classes: Option<EventClasses>,
     pub(crate) idle_s_max: u64,
     pub(crate) catalog: Arc<Catalog>,

@@ -86,7 +86,6 @@ extern crate self as quorate_history;
 
 pub mod check;
 pub mod collections;
-mod deprecated;
 mod draw;
 mod fingerprint;
 mod lineage;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_clerk::{
-    Administered, Clerk, Config, Layout, MAY_BUNDLE, Message as ToClerk, Outcome, Refusal, Servers,
+    CallOutcomes, Clerk, Config, Layout, Message as ToClerk, Order, Outcome, Refusal, Servers,
     Stream,
 };
 use quorate_kvserver::{
@@ -118,7 +118,7 @@ impl Client {
 
     /// Tells the clerk the families, as a node's placement actor does.
     pub(crate) fn learn(&self, families: Arc<Families>) {
-        self.clerk.send(self.clerk.name(), ToClerk::families(families));
+        self.clerk.send(self.clerk.name(), ToClerk::Families(families));
     }
 
     /// Stops the clerk. No caller may still be waiting for it.
@@ -163,7 +163,7 @@ impl Client {
             retrier.send((op, done)).ok()?;
             return outcome.await.ok();
         }
-        let submit = |reply| ToClerk::Submit { ops: vec![(0, op)], reply };
+        let submit = |reply| ToClerk::Submit { ops: vec![(0, Order::NONE, op)], reply };
         let outcomes: quorate_clerk::Outcomes =
             ask(|reply| self.clerk.send(self.clerk.name(), submit(reply))).await?;
         outcomes.into_iter().next().map(|(_, outcome)| outcome)
@@ -171,17 +171,17 @@ impl Client {
 
     /// Like [`Self::attempt`], as the only operation of a connection. So it may go to a sequencer.
     pub(crate) async fn attempt_on(&self, connection: Stream, op: Op) -> Option<Outcome> {
-        self.pipeline_in(connection | MAY_BUNDLE, vec![op]).await?.pop()
+        self.pipeline_in(Order::bundled(connection), vec![op]).await?.pop()
     }
 
     /// Sends operations together and returns their outcomes in order, or `None` if the clerk
     /// crashed.
     pub async fn pipeline(&self, ops: Vec<Op>) -> Option<Vec<Outcome>> {
-        self.pipeline_in(0, ops).await
+        self.pipeline_in(Order::of(0), ops).await
     }
 
     /// Like [`Self::pipeline`], as one of several connections that share this clerk.
-    pub async fn pipeline_in(&self, stream: Stream, ops: Vec<Op>) -> Option<Vec<Outcome>> {
+    pub async fn pipeline_in(&self, stream: Order, ops: Vec<Op>) -> Option<Vec<Outcome>> {
         let (sender, mut receiver) = unbounded_channel();
         let reply = Sender::from_fn(move |_, outcomes: quorate_clerk::Outcomes| {
             // The receiver may be gone.
@@ -189,7 +189,7 @@ impl Client {
         });
         let count = ops.len();
         let ops = (0..).zip(ops).map(|(token, op)| (token, stream, op)).collect();
-        self.clerk.send(self.clerk.name(), ToClerk::SubmitInStreams { ops, reply });
+        self.clerk.send(self.clerk.name(), ToClerk::Submit { ops, reply });
         let mut done = BTreeMap::new();
         while done.len() < count {
             let (token, outcome) = receiver.recv().await?;
@@ -246,7 +246,7 @@ impl Client {
 
     /// Sends a command to the shardmaster. Returns `None` if the clerk crashed.
     pub async fn call(&self, command: Command) -> Option<Outcome<Answer>> {
-        let outcomes: Administered = ask(|reply| {
+        let outcomes: CallOutcomes = ask(|reply| {
             let calls = vec![(0, command)];
             self.clerk.send(self.clerk.name(), ToClerk::Administer { calls, reply });
         })

@@ -2,8 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use quorate_clerk::Outcome;
-use quorate_gateway::internal::Pipe;
-use quorate_gateway::resp::client::{AnswerDecoder, encode_command};
+use quorate_gateway::{AnswerDecoder, Pipe, resp::encode_command};
 use quorate_kvserver::{Op, Reply, Value, commands::errors::OTHER_VERSION};
 use quorate_protocol::NodeId;
 use quorate_runtime::Class;
@@ -30,7 +29,7 @@ impl Connection {
     /// Connects to a server. Returns `None` if it runs no gateway.
     pub fn open(world: &World, node: NodeId) -> Option<Connection> {
         let pipe = world.nodes.borrow().get(&node)?.frontend.as_ref()?.connect();
-        Some(Connection { pipe, decoder: AnswerDecoder::new() })
+        Some(Connection { pipe, decoder: AnswerDecoder::default() })
     }
 
     /// Sends commands in one write. Returns `None` if the connection is closed.

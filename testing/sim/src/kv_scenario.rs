@@ -52,7 +52,6 @@ impl Row {
     }
 
     /// Like [`Row::run`], with the entrances that each seed and engine select.
-    #[doc(hidden)]
     pub fn run_through(
         self,
         entrances: fn(u64, Engine) -> &'static [Entrance],

@@ -48,6 +48,10 @@ mod trace;
 mod transfers;
 mod world;
 
+pub use crate::{
+    connection::Connection,
+    gateways::{Entrance, set_command_time},
+};
 pub use checkers::Violation;
 pub use clients::{Client, PutError, versioned};
 pub use layout::{Growth, Sharding};
@@ -59,12 +63,3 @@ pub use seeds::{for_each_seed, seeds};
 pub use server::SimNode;
 pub use trace::{Line, Trace, trace_file};
 pub use world::{CHECKPOINTS, ENGINES, World, run};
-
-/// What only Quorate's own tests need. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::{
-        connection::Connection,
-        gateways::{Entrance, set_command_time},
-    };
-}

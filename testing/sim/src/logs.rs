@@ -24,7 +24,7 @@ use quorate_protocol::{
     log::{Chosen, Event, Index, Position, Proposal, ProposalId, Request},
 };
 use quorate_raft::Status;
-use quorate_runtime::internal::lock;
+use quorate_runtime::lock;
 use quorate_runtime::{CrashMode, Node, Sender, Transport};
 use tokio::{
     sync::{Notify, oneshot},

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 use quorate_node::{
     Directories, Group, GroupConfig, HostingError, KvGroup, Library, NamedInboxes, Services,
     hosting::{self, Hosted, HostingConfig},
-    internal::{self, Frontend},
+    simulated::{self, Frontend},
 };
 use quorate_persistence::{
     ColdTier, Disk, FilesActor, FilesMessage, JournalActor, JournalMessage, JournalOptions,
@@ -21,10 +21,7 @@ use quorate_protocol::{
     Configuration, FeatureLevel, GroupId, Incarnation, Member, Name, NodeId, Protocol, Role,
     log::Index,
 };
-use quorate_runtime::{
-    Mailbox, Node, PendingActor, Sender, Transport,
-    internal::{Kind, command_time, ledger},
-};
+use quorate_runtime::{Mailbox, Node, PendingActor, Sender, Transport, ledger::Kind};
 use quorate_shardmaster::ShardMaster;
 use tokio::task::AbortHandle;
 
@@ -56,8 +53,8 @@ impl SimNode {
     }
 
     /// What the server reports of its replicas.
-    pub async fn report(&self) -> Option<Vec<quorate_node::internal::GroupStatus>> {
-        quorate_node::internal::status(&self.hosted.as_ref()?.replicas, self.ctx.id()).await
+    pub async fn report(&self) -> Option<Vec<quorate_node::simulated::GroupStatus>> {
+        quorate_node::simulated::status(&self.hosted.as_ref()?.replicas, self.ctx.id()).await
     }
 
     /// The replica of the shardmaster, if it has started.
@@ -146,16 +143,17 @@ impl World {
         has_recovered
     }
 
-    /// The highest feature level that a server supports: the first, until it is upgraded.
+    /// The highest feature level that a server supports: that of the last release, until it is upgraded.
     pub fn supports(&self, node: NodeId) -> FeatureLevel {
-        self.versions.borrow().get(&node).copied().unwrap_or_default()
+        self.versions.borrow().get(&node).copied().unwrap_or(FeatureLevel::OLDEST)
     }
 
     /// Installs a version that supports `level`, effective from the server's next start.
     pub fn install(&self, node: NodeId, level: FeatureLevel) {
         self.trace.note(format_args!("install {node} level={level}"));
         self.versions.borrow_mut().insert(node, level);
-        let protocol = if level.is_first() { Protocol::OLDEST } else { Protocol::NEWEST };
+        let protocol =
+            if level < FeatureLevel::NEWEST { Protocol::OLDEST } else { Protocol::NEWEST };
         self.net.set_protocol(node, protocol);
     }
 
@@ -263,7 +261,7 @@ impl World {
         assert!(!self.runs(node), "{node} runs already");
         self.begin(node);
         let ctx = self.ctx_of(node);
-        self.command_time.get().into_iter().for_each(|time| _ = command_time(&ctx).set(time));
+        self.command_time.get().into_iter().for_each(|time| _ = ctx.command_time().set(time));
         let owners = JournalSubscribers::default();
         let mut aborts = vec![];
         let journal = self.journal(&ctx, &owners, &mut aborts);
@@ -284,10 +282,12 @@ impl World {
                 let (tier, abort) = ColdTier::spawn(&ctx, disk, DATA.as_ref(), *budget, log_bytes);
                 aborts.extend([abort, tier.spawn_scanner()]);
                 // Simulated logs would never reach the bound of a real node.
-                tier.limit_intake(log_bytes.max(2048).saturating_mul(16));
+                for kind in [Kind::Backlog, Kind::Unsaved] {
+                    ctx.ledger().limit(kind, log_bytes.max(2048).saturating_mul(32));
+                }
                 cold = Some(tier);
             } else if let Some(bytes) = self.capacity.get() {
-                ledger(&ctx).limit(Kind::Data, bytes);
+                ctx.ledger().limit(Kind::Data, bytes);
             }
             let files = self.files(&ctx, cold.clone(), &mut aborts);
             let directories = Directories::new(node, &transport);
@@ -336,14 +336,15 @@ impl World {
             |why: HostingError| ctx.fatal(Name::of_node(node, Role::Membership), why.to_string());
         let site = self.sites.borrow().get(node.0 as usize - 1).cloned().unwrap_or_default();
         let archiving = self.archiving.borrow().clone();
-        let archiver = archiving.map(|it| (it, PendingActor::new(&ctx, Name::archiver(node))));
+        let archiver =
+            archiving.map(|it| (it, PendingActor::new(&ctx, Name::of_node(node, Role::Archiver))));
         let follower = archiver.as_ref().map(|(_, actor)| actor.mailbox());
         let started = match self.entrance.get() {
             Entrance::Clerk => {
-                hosting::spawn_followed(site, follower, cold, services, config).map(|it| (it, None))
+                hosting::spawn(site, follower, cold, services, config).map(|it| (it, None))
             }
             Entrance::Gateway => {
-                internal::spawn(self.settings(node), site, follower, cold, services, config)
+                simulated::spawn(self.settings(node), site, follower, cold, services, config)
                     .map(|(hosted, frontend)| (hosted, Some(frontend)))
             }
         };

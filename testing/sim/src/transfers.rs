@@ -4,9 +4,9 @@
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use quorate_clerk::{MAY_BUNDLE, Outcome as ClerkOutcome};
+use quorate_clerk::{Order, Outcome as ClerkOutcome};
 use quorate_history::transfers::{Bank, Outcome, Transfer, posting};
-use quorate_kvserver::{Database, KvError, Op, Reply, Value, Version, Watched};
+use quorate_kvserver::{Database, Op, Reply, Value, Version, Watched};
 use tokio::time::timeout;
 
 use crate::{checkers::Violation, clients::Client, world::World};
@@ -15,7 +15,7 @@ const ACCOUNTS: u64 = 5;
 /// The longest pipeline, and the first id of the transfers in pipelines.
 const PIPELINE_MAX: u64 = 10;
 const PIPELINED_IDS: u64 = 1 << 32;
-/// A client gives up after this long. Clerks without a deadline would wait while the groups run an old version.
+/// A client gives up after this long.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const NAMED: &str =
@@ -44,8 +44,7 @@ fn values(reply: Reply) -> Option<Vec<Value>> {
         Reply::Redis(Value::Error(text)) => panic!("{}", text.escape_ascii()),
         Reply::Redis(value) => Some(vec![value]),
         Reply::Each(replies) => Some(replies.into_iter().filter_map(values).flatten().collect()),
-        Reply::NotStored { .. }
-        | Reply::Error(KvError::CrossShard | KvError::FeatureLevel { .. }) => None,
+        Reply::NotStored { .. } => None,
         reply => panic!("{reply:?}"),
     }
 }
@@ -63,13 +62,11 @@ fn text(value: &Value) -> Vec<u8> {
 pub(crate) struct Tellers {
     pub(crate) world: World,
     bank: Rc<RefCell<Bank>>,
-    /// Whether all groups lend keys from the start. Otherwise MGET may not be atomic, and scripts may fail halfway.
-    is_enabled: bool,
 }
 
 impl Tellers {
-    pub(crate) fn new(world: &World, is_enabled: bool) -> Tellers {
-        Tellers { world: world.clone(), bank: Rc::default(), is_enabled }
+    pub(crate) fn new(world: &World) -> Tellers {
+        Tellers { world: world.clone(), bank: Rc::default() }
     }
 
     /// Executes the transfer or read with this number. Postings have at least `bytes` bytes.
@@ -90,11 +87,11 @@ impl Tellers {
                 let op = command(["eval", NAMED, "2", &from, &to, &debit, &credit]);
                 self.transfer(id, &pair, None, client.attempt(op)).await;
             }
-            3 if self.is_enabled && number.is_multiple_of(2) => {
+            3 if number.is_multiple_of(2) => {
                 let op = command(["eval", KEYLESS, "0", &from, &debit, &to, &credit]);
                 self.transfer(id, &pair, None, self.attempt(client, op)).await;
             }
-            2 | 3 if self.is_enabled => {
+            2 | 3 => {
                 let op = command(["eval", UNNAMED, "1", &from, &debit, &credit, &to]);
                 self.transfer(id, &pair, None, client.attempt(op)).await;
             }
@@ -117,24 +114,19 @@ impl Tellers {
                     self.transfer(id + 1, &accounts[1], Some(id), second),
                 );
             }
-            8 | 9 => _ = self.read_all(client, self.is_enabled).await,
+            8 | 9 => _ = self.read_all(client, true).await,
             10 => _ = self.read_all(client, false).await,
             11 => _ = self.read(client, &pair[..1], command(["get", &from]), false).await,
             13 => self.post_in_order(client, number, chance).await,
-            12 | 14 if self.is_enabled => self.transfer_in_crowd(client, number, chance).await,
-            15 if self.is_enabled && !number.is_multiple_of(3) => {
-                self.post_twice(client, number, chance).await
-            }
+            12 | 14 => self.transfer_in_crowd(client, number, chance).await,
+            15 if !number.is_multiple_of(3) => self.post_twice(client, number, chance).await,
             _ => self.transfer(id, &pair, None, self.attempt(client, atomic(both))).await,
         }
     }
 
-    /// Sends an operation on a connection of its own, as a gateway does once all groups are upgraded.
+    /// Sends an operation on a connection of its own, as a gateway does.
     async fn attempt(&self, client: &Client, op: Op) -> Option<ClerkOutcome> {
-        match self.is_enabled {
-            true => client.attempt_on(self.now(), op).await,
-            false => client.attempt(op).await,
-        }
+        client.attempt_on(self.now(), op).await
     }
 
     /// Sends some transfers and reads at once, so that they share batches.
@@ -145,7 +137,7 @@ impl Tellers {
             let post = |(key, by): (&String, i64)| command(["append", key, &posting(id, by, 0)]);
             let op = atomic(pair.iter().zip([-1, 1]).map(post));
             self.transfer(id, &pair, None, self.attempt(client, op)).await;
-            self.read_all(client, self.is_enabled && at.is_multiple_of(2)).await;
+            self.read_all(client, at.is_multiple_of(2)).await;
         };
         tokio::join!(biased; transfer(0), transfer(1), transfer(2), transfer(3));
     }
@@ -160,7 +152,7 @@ impl Tellers {
         self.read(client, &all, op, true).await.is_some()
     }
 
-    /// Reads each account by itself, which works at any feature level. Returns whether all reads have succeeded.
+    /// Reads each account by itself. Returns whether all reads have succeeded.
     pub(crate) async fn read_each(&self, client: &Client) -> bool {
         for key in (0..ACCOUNTS).map(account) {
             if self
@@ -253,8 +245,8 @@ impl Tellers {
         };
         let (ops, transfers): (Vec<Op>, Vec<Transfer>) =
             (0..2 + number % (PIPELINE_MAX - 1)).map(post).unzip();
-        let stream = if self.is_enabled { 1 | MAY_BUNDLE } else { 1 };
-        let outcomes = timeout(PATIENCE, client.pipeline_in(stream, ops)).await.ok().flatten();
+        let outcomes =
+            timeout(PATIENCE, client.pipeline_in(Order::bundled(1), ops)).await.ok().flatten();
         let mut outcomes = outcomes.into_iter().flatten();
         (first..).zip(transfers).for_each(|(id, transfer)| self.end(id, transfer, outcomes.next()));
     }
@@ -273,9 +265,9 @@ impl Tellers {
             let outcomes = timeout(PATIENCE, client.pipeline_in(stream, ops.clone())).await;
             outcomes.ok().flatten().into_iter().flatten()
         };
-        let stream = if number.is_multiple_of(2) { 1 | MAY_BUNDLE } else { 1 };
+        let stream = if number.is_multiple_of(2) { Order::bundled(1) } else { Order::of(1) };
         let (mut own, mut others) =
-            tokio::join!(biased; send(client, 1 | MAY_BUNDLE), send(&other, stream));
+            tokio::join!(biased; send(client, Order::bundled(1)), send(&other, stream));
         other.end(&self.world);
         for (id, transfer) in (first..).zip(transfers) {
             self.end(id, transfer, most_specific(own.next(), others.next()));

@@ -16,7 +16,7 @@ use quorate_node::config::Engine;
 use quorate_persistence::{Head, SimDisk, read_atomic};
 use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, Role};
 use quorate_rsm::{Message as ToRsm, Status};
-pub(crate) use quorate_runtime::internal::lock;
+pub(crate) use quorate_runtime::lock;
 use quorate_runtime::{Fatal, Gate, Limits, Node, Observer, Rng, Sender};
 use tokio::{
     sync::{Notify, oneshot},

@@ -1,7 +1,6 @@
 //! Test helpers that several crates share. Use this crate only as a dev-dependency.
 
 pub mod servers;
-#[doc(hidden)]
 pub mod size;
 pub mod tools;
 pub mod world;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use quorate_protocol::{NodeId, TimerRequest, log::Index};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 /// A message between cores.

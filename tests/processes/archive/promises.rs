@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate_node::config::Engine;
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng as _, SeedableRng, rngs::StdRng};
 use redis::Commands;
 
 use super::Place;

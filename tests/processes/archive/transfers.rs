@@ -13,7 +13,7 @@ use quorate_kvserver::backup::Decoder;
 use quorate_node::config::Engine;
 use quorate_test_support::size::sized;
 use quorate_tools::clock::wall_ms;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::json;
 use tempfile::TempDir;
 

@@ -14,7 +14,7 @@ use std::{
 use quorate_history::{
     Blob, Budget, History, Input, Operation, Outcome, Output, Verdict, check_within,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{connect, now, pause};
 

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use quorate_node::config::{NodeConfig, NodeFile};
+use quorate_node::config::NodeConfig;
 
 use super::{Cluster, REQUEST_DEADLINE_MS, free_address};
 
@@ -27,13 +27,10 @@ pub fn copy_of(commit: &str, name: &str) -> Cluster {
 /// Copies a release's store to this test's directories and addresses. Starts no node.
 pub fn store(release: &Path, name: &str) -> Cluster {
     let dir = tempfile::tempdir().expect("a directory of our own");
-    let mut memory_bytes = None;
     let read = |node: u32| {
         let home = release.join(name).join(format!("n{node}"));
         let text = fs::read_to_string(home.join("node.toml")).expect("its configuration is there");
-        let NodeFile { config, extras, .. } =
-            NodeFile::of_toml(&text).expect("a configuration of a release is read");
-        memory_bytes = extras.memory_bytes.filter(|_| extras.values_on_disk);
+        let config = NodeConfig::of_toml(&text).expect("a configuration of a release is read");
         let data = dir.path().join(format!("n{node}"));
         copy(&home.join("data"), &data);
         NodeConfig { dir: data, request_deadline_ms: REQUEST_DEADLINE_MS, ..config }
@@ -47,6 +44,10 @@ pub fn store(release: &Path, name: &str) -> Cluster {
             (config.nodes[at].peer, config.nodes[at].resp) = (peer.to_string(), resp.to_string());
         }
     }
-    let cluster = Cluster::configured(dir, configs).fixed("the store of a release");
-    memory_bytes.into_iter().fold(cluster, Cluster::with_values_on_disk)
+    let mut cluster = Cluster::configured(dir, configs).fixed("the store of a release");
+    if cluster.configs[0].values_on_disk {
+        // TOML allows each key only once.
+        cluster.settings.clear();
+    }
+    cluster
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_history::transfers::{Bank, Outcome, Transfer, posting};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use redis::{Connection, RedisResult};
 
 use super::{Cluster, ask, connect, http_get, load::certainly_not, now, pause, wait_until};

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, fmt};
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::wire::CLIENTS;
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_gateway::resp::client::AnswerDecoder;
+use quorate_gateway::AnswerDecoder;
 use quorate_kvserver::Value;
 
 use super::steps::{KEYS, Step, Words};
@@ -58,7 +58,7 @@ impl Socket {
         let stream = TcpStream::connect(node).unwrap();
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        Socket { stream, decoder: AnswerDecoder::new() }
+        Socket { stream, decoder: AnswerDecoder::default() }
     }
 
     fn send(&mut self, commands: &[Words]) {

@@ -394,15 +394,12 @@ fn torn_reads() -> u32 {
 #[test]
 #[cfg(debug_assertions)]
 fn read_that_asks_one_group_only_once_sees_one_moment() {
-    use quorate_protocol::{
-        internal::{Flaw, plant_flaw},
-        planted_bugs::{Bug, plant},
-    };
+    use quorate_protocol::planted_bugs::{Bug, plant};
 
     assert_eq!(torn_reads(), 0);
-    plant_flaw(Some(Flaw::OnlyGlanceStale));
+    plant(Some(Bug::OnlyGlanceStale));
     let stale = torn_reads();
-    plant_flaw(None);
+    plant(None);
     plant(Some(Bug::VersionsReadOnce));
     let unchecked = torn_reads();
     plant(None);

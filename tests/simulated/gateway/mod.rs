@@ -18,11 +18,9 @@ use quorate_kvserver::Value;
 use quorate_protocol::NodeId;
 use quorate_shardmaster::{Command, Reply};
 use quorate_sim::{
-    Client, ENGINES, Growth, Options, World,
+    Client, Connection, ENGINES, Entrance, Growth, Options, World,
     chaos::{Resize, resize},
-    for_each_seed,
-    internal::{Connection, Entrance},
-    run,
+    for_each_seed, run,
 };
 
 /// After this time the groups have their shards, and the nodes' first copies of the users have expired.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_protocol::NodeId;
-use quorate_sim::{Options, World, internal::set_command_time};
+use quorate_sim::{Options, World, set_command_time};
 
 use super::{Redis, Task, all, grown, on_each_engine, pipeline, prepared};
 

@@ -14,7 +14,7 @@ use quorate_history::transfers::{Bank, Outcome, Transfer, posting};
 use quorate_kvserver::Value;
 use quorate_protocol::NodeId;
 use quorate_shardmaster::ShardId;
-use quorate_sim::{ENGINES, Options, Sharding, World, internal::Connection, run};
+use quorate_sim::{Connection, ENGINES, Options, Sharding, World, run};
 
 use super::{Redis, Task, all, form, text, waiters::move_shard};
 
@@ -272,12 +272,12 @@ fn searches_are_linearizable_through_kills_partitions_and_moves() {
 #[test]
 #[ignore = "long"]
 fn simulator_finds_the_errors_that_are_planted_in_searches() {
-    use quorate_protocol::internal::{Flaw, plant_flaw};
+    use quorate_protocol::planted_bugs::{Bug, plant};
 
-    for flaw in [Flaw::IndexStale, Flaw::SearchReadOnce] {
-        plant_flaw(Some(flaw));
+    for bug in [Bug::IndexStale, Bug::SearchReadOnce] {
+        plant(Some(bug));
         let found = (0..300).find_map(|seed| Some((play(seed).pop()?, seed)));
-        plant_flaw(None);
-        println!("{flaw:?}: {:?}", found.unwrap_or_else(|| panic!("{flaw:?} was not found")));
+        plant(None);
+        println!("{bug:?}: {:?}", found.unwrap_or_else(|| panic!("{bug:?} was not found")));
     }
 }

@@ -127,13 +127,13 @@ fn each_job_is_done_once_although_nodes_with_waiters_die() {
 #[test]
 #[ignore = "long"]
 fn simulator_finds_the_errors_that_are_planted_in_waiters() {
-    use quorate_protocol::internal::{Flaw, plant_flaw};
+    use quorate_protocol::planted_bugs::{Bug, plant};
 
-    for flaw in [Flaw::ParcelDropped, Flaw::ParcelKept] {
-        plant_flaw(Some(flaw));
+    for bug in [Bug::ParcelDropped, Bug::ParcelKept] {
+        plant(Some(bug));
         let is_found = (0..8).any(|seed| !play(seed).is_empty());
-        plant_flaw(None);
-        assert!(is_found, "{flaw:?} was not found");
+        plant(None);
+        assert!(is_found, "{bug:?} was not found");
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_node::config::Engine;
 use quorate_protocol::NodeId;
-use quorate_sim::{Client, Record, Recorded, World, internal::Entrance, kv_scenario::Row};
+use quorate_sim::{Client, Entrance, Record, Recorded, World, kv_scenario::Row};
 use quorate_test_support::size::{sample_in_turn, sized};
 use tokio::time::timeout;
 

@@ -10,8 +10,7 @@ use quorate_node::config::Engine;
 use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::{Command, Configuration, Reply, ShardId};
 use quorate_sim::{
-    Client, ENGINES, Options, Record, Recorded, Sharding, World, for_each_seed, internal::Entrance,
-    run,
+    Client, ENGINES, Entrance, Options, Record, Recorded, Sharding, World, for_each_seed, run,
 };
 use tokio::{task::JoinHandle, time::timeout};
 

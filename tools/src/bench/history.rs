@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use quorate_client::{ErrorCode, Value};
 use quorate_history::{Input, Output, Recorder};
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use rand::TryRng;
+use rand::rngs::SysRng;
 
 use super::Error;
 use super::plan::{self, Kind};
@@ -39,7 +39,7 @@ impl History {
             .and_then(|pipe| pipe.map_or_else(|| File::create(path), Ok))
             .map_err(|error| Error::HistoryFile(path.into(), error))?;
         let recorder = Recorder::new(BufWriter::with_capacity(1 << 20, file));
-        let number = OsRng.try_next_u64()?;
+        let number = SysRng.try_next_u64()?;
         let first_key = number % (KEYS_MAX - plan::KEYS_MAX);
         Ok(History { recorder, begun: clock::now(), first_key, count: 0, trouble: None })
     }

@@ -7,7 +7,7 @@ use crate::http;
 
 const ABOUT: &str = "archive";
 
-/// Examines the store of the node with this debug URL. An older version has no findings.
+/// Examines the store of the node with this debug URL.
 pub(super) fn examine(url: &str) -> Option<Finding> {
     http::get::<Status>(url, "/debug/archive").ok().map(|status| judge(&status))
 }

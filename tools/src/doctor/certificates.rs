@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use quorate_node::config::{AuthorityConfig, NodeConfig, NodeFile, Peer, TlsConfig};
+use quorate_node::config::{AuthorityConfig, NodeConfig, Peer, TlsConfig};
 use quorate_protocol::NodeId;
 use quorate_tls::{
     Authority, Credentials, Fingerprint, Tls, TlsError, covers_host, expiry_of, server_name,
@@ -44,11 +44,12 @@ enum Unusable {
     Invalid(#[from] TlsError),
 }
 
-pub(super) fn examine(file: &NodeFile, tls: &TlsConfig) -> Vec<Finding> {
-    let findings = match &file.extras.authority {
-        Some(authority) => try_to_issue(&file.config, tls, authority),
-        None => gather(&file.config, tls)
-            .map(|(facts, of_ca)| judge(&facts).into_iter().chain(of_ca).collect()),
+pub(super) fn examine(file: &NodeConfig, tls: &TlsConfig) -> Vec<Finding> {
+    let findings = match &file.authority {
+        Some(authority) => try_to_issue(file, tls, authority),
+        None => {
+            gather(file, tls).map(|(facts, of_ca)| judge(&facts).into_iter().chain(of_ca).collect())
+        }
     };
     match findings {
         Ok(findings) => findings,
@@ -232,7 +233,7 @@ mod tests {
                 "cluster_id = 'c'\nnode = {node}\ndir = 'd'\nlisten_peer = '127.0.0.1:1'\nlisten_resp = '127.0.0.1:2'\n\
                  listen_debug = '127.0.0.1:3'\nnodes = [{{ node = {node}, peer = 'h:1', resp = '{host}:2' }}]"
             );
-            examine(&NodeFile::of_toml(&text).unwrap(), &tls)
+            examine(&NodeConfig::of_toml(&text).unwrap(), &tls)
         };
         let findings = of(1, "10.0.0.1");
         // The clock may have advanced to the next second.

@@ -1,8 +1,11 @@
 //! Checks system resources: file descriptors, memory and the clock.
 
-use std::fs;
 use std::process::{Command, Stdio};
 
+use procfs_core::{
+    FromRead,
+    process::{LimitValue, Limits},
+};
 use quorate_node::config::NodeConfig;
 use quorate_node::{Room, clients_within, memory};
 
@@ -24,17 +27,13 @@ pub(super) fn examine(process: Option<u32>) -> Vec<Finding> {
 /// the limit of this process.
 pub(super) fn open_files(config: &NodeConfig, process: Option<u32>) -> Option<Finding> {
     let name = process.map_or_else(|| "self".into(), |process| process.to_string());
-    let limits = fs::read_to_string(format!("/proc/{name}/limits")).ok()?;
-    Some(judge_files(config.clients_max, of_limits(&limits)?, process.is_some()))
-}
-
-/// Parses the hard limit of open files. A node raises its soft limit up to that value.
-fn of_limits(limits: &str) -> Option<u64> {
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    match line.split_whitespace().nth(1)? {
-        "unlimited" => Some(u64::MAX),
-        number => number.parse().ok(),
-    }
+    // A node raises its soft limit up to the hard one.
+    let limit =
+        match Limits::from_file(format!("/proc/{name}/limits")).ok()?.max_open_files.hard_limit {
+            LimitValue::Unlimited => u64::MAX,
+            LimitValue::Value(limit) => limit,
+        };
+    Some(judge_files(config.clients_max, limit, process.is_some()))
 }
 
 fn judge_files(clients_max: usize, limit: u64, is_of_node: bool) -> Finding {
@@ -101,9 +100,6 @@ mod tests {
 
     #[test]
     fn doctor_flags_an_open_file_limit_below_the_client_limit() {
-        let limits =
-            "Limit  Soft Limit  Hard Limit  Units\nMax open files   1024   524288  files\n";
-        assert_eq!(of_limits(limits), Some(524_288));
         assert_eq!(judge_files(10_000, 524_288, true).state, State::Well);
         assert_eq!(judge_files(10_000, 1024, true).state, State::Look);
         assert_eq!(judge_files(10_000, 100, false).state, State::Wrong);

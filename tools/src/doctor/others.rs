@@ -169,9 +169,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, RequestError> {
     let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let figure = |name: &str| field(name).and_then(|figure| figure.parse::<u64>().ok());
     let bytes = |name: &str| figure(name).unwrap_or_default();
-    let counted = bytes("used_memory:").saturating_sub(bytes("mem_not_counted_for_evict:"));
-    // Older versions have this field only with values on disk.
-    let counted = figure("maxmemory_used:").unwrap_or(counted);
+    let counted = bytes("maxmemory_used:");
     let is_strict = field("maxmemory_policy:") == Some("noeviction");
     Ok(Answer {
         reached_limit: Some(bytes("maxmemory:"))

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use procfs_core::{FromRead, Lock, LockType, Locks};
 use quorate_node::config::NodeConfig;
 use quorate_persistence::{LayoutError, RealDisk, peek};
 
@@ -76,17 +77,8 @@ pub(super) fn judge(node: &NodeState) -> Finding {
 /// The process that holds the lock of a data directory.
 fn holder(dir: &Path) -> Option<u32> {
     let lock = fs::metadata(dir.join("lock")).ok()?.ino();
-    of_locks(&fs::read_to_string("/proc/locks").ok()?, lock)
-}
-
-/// Finds the pid that locks inode `file`. In the line `1: FLOCK  ADVISORY  WRITE 4711 fe:01:131 0
-/// EOF`, the pid is 4711 and the inode is 131.
-fn of_locks(locks: &str, file: u64) -> Option<u32> {
-    locks.lines().find_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [_, "FLOCK", _, "WRITE", process, place, ..] = &words[..] else { return None };
-        place.ends_with(&format!(":{file}")).then(|| process.parse().ok())?
-    })
+    let holds = |it: &&Lock| it.lock_type == LockType::FLock && it.inode == lock;
+    Locks::from_file("/proc/locks").ok()?.0.iter().find(holds)?.pid?.try_into().ok()
 }
 
 /// The configuration with which a process was started.
@@ -112,13 +104,5 @@ mod tests {
         assert_eq!(state(true, status(r#"{"node":1,"ready":false}"#)), State::Look);
         assert_eq!(state(true, status(r#"{"node":1,"ready":true}"#)), State::Well);
         assert_eq!(state(true, status(r#"{"node":1,"ready":true,"full":true}"#)), State::Wrong);
-    }
-
-    #[test]
-    fn lock_holder_is_parsed_from_proc_locks() {
-        let locks = "1: POSIX  ADVISORY  WRITE 5 fe:01:131 0 EOF\n2: FLOCK  ADVISORY  WRITE 4711 fe:01:131 0 EOF\n\
-                     2: -> FLOCK  ADVISORY  WRITE 9 fe:01:31 0 EOF\n";
-        assert_eq!(of_locks(locks, 131), Some(4711));
-        assert_eq!(of_locks(locks, 31), None);
     }
 }

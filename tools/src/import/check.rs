@@ -63,7 +63,7 @@ pub(super) fn check(
 ) -> Result<(), Stop> {
     let mut check = Check { args, source, target, report, problems: vec![] };
     let (masters, store) = (check.source.describe("default")?, check.target.info()?);
-    check.versions(&masters, &store);
+    check.versions(&masters);
     let may_read = check.rights(login)?;
     check.memory(&masters, &store);
     check.commands()?;
@@ -106,7 +106,7 @@ impl Check<'_> {
         }
     }
 
-    fn versions(&mut self, masters: &BTreeMap<String, Info>, store: &Info) {
+    fn versions(&mut self, masters: &BTreeMap<String, Info>) {
         let of = |info: &Info| {
             let (field, name, newest) = NEWEST.into_iter().find(|it| !info.get(it.0).is_empty())?;
             let version = info.version(field);
@@ -118,9 +118,6 @@ impl Check<'_> {
                     Verdict::Problem,
                     " cannot pause its writes; add --scan, or import its RDB file",
                 ),
-                _ if version >= [8, 0] && store.version("redis_version") < [8, 0] => {
-                    (Verdict::Problem, " needs a store at feature level 5; finish its upgrade")
-                }
                 _ if version > newest => {
                     (Verdict::Warning, " is newer than Quorate knows, and may write another format")
                 }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, io};
 
 use bytes::Bytes;
-use quorate_redis::Value;
-use quorate_redis::resp::client::AnswerDecoder;
+use quorate_client::Decoder;
+use quorate_client::Value;
 
 use super::{
     error::{Interruption, Stop},
@@ -47,13 +47,13 @@ pub(super) struct Changed {
 /// A connection in RESP3, on which notices and replies may mix.
 pub(super) struct Notices {
     client: Client,
-    decoder: AnswerDecoder,
+    decoder: Decoder,
     pub(super) way: Way,
 }
 
 impl Notices {
     pub(super) fn start(client: Client) -> Result<Notices, Stop> {
-        let mut notices = Notices { client, decoder: AnswerDecoder::new(), way: Way::None };
+        let mut notices = Notices { client, decoder: Decoder::default(), way: Way::None };
         if !notices.accepts(&[b"HELLO", b"3"])? {
             return Ok(notices);
         }
@@ -74,10 +74,10 @@ impl Notices {
     /// Adds all changes that the server acknowledged before this call.
     pub(super) fn drain(&mut self, changed: &mut Changed) -> Result<(), Stop> {
         self.client.send_all(&encoded(&[b"PING"]))?;
-        while let Value::Push(notice) = self.receive()? {
+        while let Value::Array(notice) = self.receive()? {
             let keys = match &notice[..] {
                 [_, Value::Array(keys)] => keys,
-                [_, Value::Null | Value::NullArray] => {
+                [_, Value::Null] => {
                     changed.has_flushed = true;
                     continue;
                 }
@@ -85,7 +85,7 @@ impl Notices {
                 _ => continue,
             };
             for key in keys {
-                if let Value::Bulk(key) = key {
+                if let Value::Bytes(key) = key {
                     changed.names.insert(Bytes::copy_from_slice(key));
                 }
             }
@@ -95,7 +95,7 @@ impl Notices {
 
     fn receive(&mut self) -> Result<Value, Stop> {
         let mut receive = || loop {
-            if let Some(value) = self.decoder.decode().map_err(io::Error::other)? {
+            if let Some(value) = self.decoder.decode()? {
                 return Ok(value);
             }
             let mut part = [0; 16 * 1024];

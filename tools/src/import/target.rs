@@ -75,11 +75,7 @@ impl Target {
             is_unfinished: false,
         };
         target.check_node()?;
-        // Probe for feature level 2, which the import needs. VGET outside the first database fails
-        // below that level.
-        let last = Database::all().last().unwrap_or_default();
-        let probe = Batch::in_database(Mode::Plain, last, &[b"VGET", MARKER]);
-        target.run(&probe).map(|_| target)
+        Ok(target)
     }
 
     /// Fails unless the store is empty or has an import to resume. Returns whether it has one.

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Database, HashSlot, Key, Need, Op, RedisCall, Reply, Value, Version, Watched,
-    internal::{Sight, Sights, glance},
+    Database, HashSlot, Key, Need, Op, RedisCall, Reply, Sight, Sights, Value, Version, Watched,
+    glance,
 };
 use quorate_protocol::{
     GroupId,

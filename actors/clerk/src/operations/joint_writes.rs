@@ -4,11 +4,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_kvserver::{
-    Op, Reply, Watched,
-    internal::{Division, JoinError, are_divisible, divide_joint},
-};
-use quorate_protocol::internal::{Flaw, has_flaw};
+use quorate_kvserver::{Division, JoinError, Op, Reply, Watched, are_divisible, divide_joint};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_shardmaster::ShardId;
 
 use super::{
@@ -161,7 +158,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             failure => Some((Default::default(), Some(failure))),
         };
         let Some((mut replies, failure)) =
-            found.filter(|(_, failure)| failure.is_some() || !has_flaw(Flaw::JointRepeated))
+            found.filter(|(_, failure)| failure.is_some() || !is_planted(Bug::JointRepeated))
         else {
             // A write that is sent at its deadline could only end as unknown.
             members.iter_mut().for_each(|(one, _)| one.header.since = now);

@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use quorate_kvserver::{Op, internal::may_have_long_reply};
-use quorate_rsm::internal::REPLY_BYTES_MAX;
+use quorate_kvserver::{Op, may_have_long_reply};
+use quorate_rsm::REPLY_BYTES_MAX;
 
 use super::Operations;
 use crate::{

@@ -49,7 +49,7 @@ impl Target {
         }
         let mut groups = shards_of(op, &routes.families, shards).map(|shard| routes.group(shard));
         let group = groups.next()??;
-        let is_whole = conditions.may_span && op.slots().next().is_none();
+        let is_whole = op.slots().next().is_none();
         (is_whole && groups.all(|other| other == Some(group))).then_some(Target {
             group,
             shard,

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_clerk::{Clerk, Config, Layout, Message, Outcome, Outcomes, Refusal, Servers};
+use quorate_clerk::{Clerk, Config, Layout, Message, Order, Outcome, Outcomes, Refusal, Servers};
 use quorate_kvserver::{
     KvError, Message as ToServer, Op, Reply, Served, Value, Version, commands::errors,
 };
@@ -13,7 +13,7 @@ use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::{Outcome as Answer, REPLIES_MAX, Request};
 use quorate_runtime::{
     CrashMode, Directory, Envelope, Limits, Mailbox, Node, PendingActor, Sender, Transport,
-    internal::{Charge, Kind, ledger},
+    ledger::{Charge, Kind},
 };
 
 /// A copy of a request, and which server it went to.
@@ -60,6 +60,7 @@ struct Scene {
 
 impl Scene {
     fn submit(&self, ops: Vec<(u64, Op)>) {
+        let ops = ops.into_iter().map(|(token, op)| (token, Order::NONE, op)).collect();
         let outcomes = self.outcomes.clone();
         let reply =
             Sender::from_fn(move |_, reported: Outcomes| outcomes.lock().unwrap().extend(reported));
@@ -115,7 +116,7 @@ fn scene_with(sessions: bool, deadline: Option<Duration>, test: impl AsyncFnOnce
         let transport: Arc<dyn Transport> = Arc::new(wire.clone());
         let retry = Duration::from_millis(100);
         let config = Config { retry, deadline, under_way_max: 4, sessions };
-        ledger(&node).limit(Kind::Replies, 1);
+        node.ledger().limit(Kind::Replies, 1);
         let unread = Charge::new(&node, Kind::Replies);
         let starts = Arc::new(Mutex::new(0));
         let counted = starts.clone();
@@ -179,9 +180,13 @@ fn operation_that_was_put_off_waits_for_readers_beyond_its_deadline_and_holds_up
 fn scripts_wait_for_older_operations_while_the_replicas_keep_long_replies() {
     scene(None, async |scene| {
         let script = || Op::command(["eval", "return 1", "0"]);
-        let ops = vec![(1, 1, put("slow")), (2, 2, script()), (3, 3, script())];
+        let ops = vec![
+            (1, Order::of(1), put("slow")),
+            (2, Order::of(2), script()),
+            (3, Order::of(3), script()),
+        ];
         let reply = Sender::from_fn(|_, _| {});
-        scene.clerk.send(scene.clerk.name(), Message::SubmitInStreams { ops, reply });
+        scene.clerk.send(scene.clerk.name(), Message::Submit { ops, reply });
         scene.after(1).await;
         let sent = scene.sent();
         scene.unread.set(1);
@@ -203,8 +208,8 @@ fn scripts_wait_for_older_operations_while_the_replicas_keep_long_replies() {
 fn write_that_was_put_off_is_repeated_before_its_session_forgets_it() {
     scene(None, async |scene| {
         let submit = |stream, op| {
-            let (ops, reply) = (vec![(stream, stream, op)], Sender::from_fn(|_, _| {}));
-            scene.clerk.send(scene.clerk.name(), Message::SubmitInStreams { ops, reply });
+            let (ops, reply) = (vec![(stream, Order::of(stream), op)], Sender::from_fn(|_, _| {}));
+            scene.clerk.send(scene.clerk.name(), Message::Submit { ops, reply });
         };
         scene.unread.set(1);
         submit(1, put("first"));
@@ -236,7 +241,7 @@ fn long_read_outlasts_its_deadline_only_while_its_server_reports_progress() {
         scene.after(1).await;
         let sent = scene.sent();
         for _ in 0..10 {
-            sent.iter().for_each(|read| scene.answer(read, Answer::Done(Reply::SCANNING)));
+            sent.iter().for_each(|read| scene.answer(read, Answer::Done(Reply::UnderWay)));
             scene.after(400).await;
         }
         assert!(scene.sent().is_empty() && scene.reported().is_empty());
@@ -258,7 +263,7 @@ fn write_outlasts_its_deadline_while_it_takes_a_turn_but_not_for_ever() {
         let sent = scene.sent();
         for outcomes in [vec![], vec![(7, Outcome::Unknown)]] {
             for _ in 0..35 {
-                scene.answer(&sent[0], Answer::Done(Reply::SCANNING));
+                scene.answer(&sent[0], Answer::Done(Reply::UnderWay));
                 scene.after(1000).await;
             }
             assert!(scene.sent().is_empty());

@@ -12,10 +12,10 @@ use std::{
 };
 
 use quorate_clerk::{
-    Config, Inbound, MAY_BUNDLE, Outbound, Outcome, Timer,
+    Config, Inbound, Order, Outbound, Outcome, Timer,
     core::{ClerkCore, Contacts},
 };
-use quorate_kvserver::{KvError, Message, Op, Reply, Served, Value, internal::undivided};
+use quorate_kvserver::{KvError, Message, Op, Reply, Served, Value, undivided};
 use quorate_protocol::{Core, FeatureLevel, GroupId, Name, NodeId, Out, Role};
 use quorate_rsm::{Outcome as Answer, Request};
 use quorate_shardmaster::{Configuration, Notice, ShardId};
@@ -98,8 +98,8 @@ impl World {
         let groups = [A, B].map(|group| (group, vec![NodeId(group.0)])).into();
         let configuration = Configuration { splits: 0, number: 1, owners: OWNERS.into(), groups };
         world.wake_clerk(Some(Inbound::Notice(Notice::Told(Arc::new(configuration)))));
-        let ops = (0..).zip(ops).map(|(token, op)| (token, 1 | MAY_BUNDLE, op)).collect();
-        world.wake_clerk(Some(Inbound::SubmitInStreams { ops, reply: () }));
+        let ops = (0..).zip(ops).map(|(token, op)| (token, Order::bundled(1), op)).collect();
+        world.wake_clerk(Some(Inbound::Submit { ops, reply: () }));
         world
     }
 
@@ -217,7 +217,9 @@ impl World {
     }
 
     fn execute(&mut self, op: &Op) -> Result<Reply, &'static str> {
-        if let Op::Atomic { ops, .. } = undivided(op.clone(), FeatureLevel::NEWEST) {
+        if let Op::Atomic { ops, .. } | Op::Bundle { ops, .. } | Op::Chain { ops, .. } =
+            undivided(op.clone(), FeatureLevel::NEWEST)
+        {
             // Shares run at one moment, so only the commands of each key have an order.
             let time = |at: &usize| ops[*at].call().map_or(u64::MAX, |call| call.unix_us);
             let mut order = Vec::from_iter(0..ops.len());

@@ -10,13 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_clerk::{
-    Clerk, Config, Layout, MAY_BUNDLE, Message, Outcome, Outcomes, Refusal, Servers,
-};
+use quorate_clerk::{Clerk, Config, Layout, Message, Order, Outcome, Outcomes, Refusal, Servers};
 use quorate_kvserver::{
     ANSWER_BYTES_MAX, Form, HASH_SLOT_COUNT, HashSlot, KvError, Message as ToServer, Op, RedisCall,
-    Reply, Served, Value,
-    internal::{has_anchor, undivided},
+    Reply, Served, Value, has_anchor, undivided,
 };
 use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, Role};
 use quorate_rsm::{ASKS_SIZE, Outcome as Answer, Request};
@@ -84,23 +81,23 @@ struct Scene {
 
 impl Scene {
     async fn submit(&self, ops: Vec<(u64, Op)>) {
-        self.submit_in(0, ops).await;
+        self.submit_in(Order::of(0), ops).await;
     }
 
-    async fn submit_in(&self, stream: u64, ops: impl IntoIterator<Item = (u64, Op)>) {
+    async fn submit_in(&self, stream: Order, ops: impl IntoIterator<Item = (u64, Op)>) {
         self.submit_streams(ops.into_iter().map(|(token, op)| (token, stream, op)).collect()).await;
     }
 
-    async fn submit_streams(&self, ops: Vec<(u64, u64, Op)>) {
+    async fn submit_streams(&self, ops: Vec<(u64, Order, Op)>) {
         self.post(ops);
         self.after(1).await;
     }
 
-    fn post(&self, ops: Vec<(u64, u64, Op)>) {
+    fn post(&self, ops: Vec<(u64, Order, Op)>) {
         let outcomes = self.outcomes.clone();
         let reply =
             Sender::from_fn(move |_, reported: Outcomes| outcomes.lock().unwrap().extend(reported));
-        self.clerk.send(self.clerk.name(), Message::SubmitInStreams { ops, reply });
+        self.clerk.send(self.clerk.name(), Message::Submit { ops, reply });
     }
 
     async fn answer(&self, sent: &Attempt, answer: Answer<Reply>) {
@@ -143,23 +140,6 @@ impl Scene {
         let sent = self.sent();
         let [one] = &sent[..] else { panic!("{sent:?}") };
         one.clone()
-    }
-
-    /// Submits an operation to groups that cannot lend keys yet. Returns the parts that follow their refusal.
-    async fn split(&self, token: u64, op: Op) -> BTreeMap<u16, Attempt> {
-        self.submit(vec![(token, op.clone())]).await;
-        // A new cluster may only need a moment, so the clerk repeats its first such operation.
-        for _ in 0..1000 {
-            match &self.sent()[..] {
-                [] => self.after(1).await,
-                [whole] => {
-                    assert_eq!(whole.request.command, op);
-                    self.answer(whole, Answer::Done(Reply::Error(KvError::CrossShard))).await;
-                }
-                parts => return by_shard(parts.to_vec()),
-            }
-        }
-        panic!("{op:?} was never split");
     }
 
     /// The configuration requests: each shardmaster, and the number that the clerk had.
@@ -248,14 +228,6 @@ fn wrong_group(ask: GroupId, number: u64) -> Answer<Reply> {
     Answer::Done(Reply::Error(KvError::WrongGroup { ask, number }))
 }
 
-fn values(values: &[Option<&str>]) -> Reply {
-    let value = |value: &Option<&str>| match value {
-        Some(text) => Value::bulk(text.to_string()),
-        None => Value::Null,
-    };
-    Reply::Redis(Value::Array(values.iter().map(value).collect()))
-}
-
 /// The parts of the one operation that was submitted, by the shard of their first key.
 fn by_shard(sent: Vec<Attempt>) -> BTreeMap<u16, Attempt> {
     let shard = |sent: &Attempt| {
@@ -291,28 +263,6 @@ fn operations_wait_for_the_first_shard_configuration() {
     });
 }
 
-#[test]
-fn multi_shard_values_are_returned_in_key_order() {
-    scene(async |scene| {
-        let keys = [key(3), named(0, "x"), key(1), named(3, "y"), key(0), key(3)];
-        let sent = scene.split(7, of_keys("mget", &keys)).await;
-        assert_eq!(sent.keys().copied().collect::<Vec<_>>(), [0, 1, 3], "a part for each shard");
-        assert_eq!(sent[&0].request.command, of_keys("mget", &[named(0, "x"), key(0)]));
-        assert_eq!(sent[&3].request.command, of_keys("mget", &[key(3), named(3, "y"), key(3)]));
-        assert_eq!([sent[&0].group, sent[&1].group, sent[&3].group], [A, A, B]);
-        scene.answer(&sent[&3], Answer::Done(values(&[Some("3"), None, Some("3")]))).await;
-        scene.answer(&sent[&0], Answer::Done(values(&[Some("0x"), Some("0")]))).await;
-        assert!(scene.reported().is_empty(), "one part is missing");
-        scene.answer(&sent[&1], Answer::Done(values(&[None]))).await;
-        let all = values(&[Some("3"), Some("0x"), None, None, Some("0"), Some("3")]);
-        assert_eq!(scene.reported(), [(7, Outcome::Done(all))], "once, when all are there");
-        // An operation on one shard is not split.
-        let both = of_keys("mget", &[key(2), named(2, "x")]);
-        scene.submit(vec![(8, both.clone())]).await;
-        assert_eq!(scene.one().request.command, both);
-    });
-}
-
 fn count(count: u64) -> Reply {
     Reply::Redis(Value::count(count))
 }
@@ -320,12 +270,6 @@ fn count(count: u64) -> Reply {
 #[test]
 fn multi_shard_counts_are_summed() {
     scene(async |scene| {
-        for name in ["exists", "del"] {
-            let sent = scene.split(1, of_keys(name, &[key(0), key(2), key(0)])).await;
-            scene.answer(&sent[&0], Answer::Done(count(2))).await;
-            scene.answer(&sent[&2], Answer::Done(count(5))).await;
-            assert_eq!(scene.reported(), [(1, Outcome::Done(count(7)))]);
-        }
         scene.submit(vec![(2, Op::count((0, HASH_SLOT_COUNT - 1)))]).await;
         let sent = by_shard(scene.sent());
         let mut next = 0;
@@ -387,37 +331,27 @@ fn keyspace_wide_command_is_sent_to_every_shard() {
     });
 }
 
-/// CLERK-2: a split operation is refused only if no part took effect.
 #[test]
 fn partly_executed_multi_shard_operation_has_an_unknown_outcome() {
-    let put_many = || of_keys("mset", &[key(0), "a".into(), key(2), "b".into()]);
+    let slots = vec![(0, HASH_SLOT_COUNT / 2 - 1)];
+    let flush = Op::Redis(RedisCall { slots, ..RedisCall::new(vec!["flushall".into()]) });
     scene(async |scene| {
-        let sent = scene.split(1, put_many()).await;
-        assert_eq!(sent[&2].request.command, of_keys("mset", &[key(2), "b".into()]));
-        let done = Reply::Redis(Value::OK);
-        scene.answer(&sent[&0], Answer::Done(done.clone())).await;
-        scene.answer(&sent[&2], Answer::Done(done.clone())).await;
-        assert_eq!(scene.reported(), [(1, Outcome::Done(done))]);
-
-        let busy = Outcome::Refused(Refusal::Busy);
+        let done = || Answer::Done(Reply::Redis(Value::OK));
         for (first, second, outcome) in [
-            (Answer::Done(stored(1)), Answer::Busy, Outcome::Unknown),
-            (Answer::Busy, Answer::Done(stored(1)), Outcome::Unknown),
-            (Answer::Busy, Answer::Busy, busy),
-            (Answer::Forgotten, Answer::Done(stored(1)), Outcome::Unknown),
+            (done(), done(), Outcome::Done(Reply::Redis(Value::OK))),
+            (done(), Answer::Busy, Outcome::Unknown),
+            (Answer::Busy, done(), Outcome::Unknown),
+            (Answer::Busy, Answer::Busy, Outcome::Refused(Refusal::Busy)),
+            (Answer::Forgotten, done(), Outcome::Unknown),
             (Answer::Forgotten, Answer::Busy, Outcome::Unknown),
             (Answer::Done(Reply::Error(KvError::AnswerNotKept)), Answer::Busy, Outcome::Unknown),
         ] {
-            let sent = scene.split(2, put_many()).await;
+            scene.submit(vec![(2, flush.clone())]).await;
+            let sent = by_shard(scene.sent());
             scene.answer(&sent[&0], first).await;
-            scene.answer(&sent[&2], second).await;
+            scene.answer(&sent[&1], second).await;
             assert_eq!(scene.reported(), [(2, outcome)]);
         }
-        // A read has no effects, whatever happened to its parts.
-        let sent = scene.split(3, of_keys("mget", &[key(0), key(2)])).await;
-        scene.answer(&sent[&0], Answer::Done(values(&[None]))).await;
-        scene.answer(&sent[&2], Answer::Busy).await;
-        assert_eq!(scene.reported(), [(3, Outcome::Refused(Refusal::Busy))]);
     });
 }
 
@@ -591,7 +525,7 @@ fn pipelined_writes_to_a_shard_keep_their_order_across_retries() {
 #[test]
 fn write_gets_a_fresh_deadline_when_its_predecessor_completes() {
     scene(async |scene| {
-        scene.submit_in(1, (0..).zip([put(0, "a"), put(1, "b"), put(0, "c")])).await;
+        scene.submit_in(Order::of(1), (0..).zip([put(0, "a"), put(1, "b"), put(0, "c")])).await;
         let sent = scene.sent();
         assert_eq!([sent[1].request.after, sent[2].request.after], [1, 2]);
         scene.answer(&sent[1], Answer::Early).await;
@@ -646,9 +580,9 @@ fn unordered_pipeline_takes_a_few_round_trips_when_one_of_its_shards_has_moved()
 #[test]
 fn stream_behind_a_silent_group_is_refused_and_other_streams_go_on() {
     scene(async |scene| {
-        scene.submit_in(1, [(1, put(0, "data")), (2, put(2, "announcement"))]).await;
+        scene.submit_in(Order::of(1), [(1, put(0, "data")), (2, put(2, "announcement"))]).await;
         assert_eq!(scene.one().group, A);
-        scene.submit_in(2, [(3, put(2, "other"))]).await;
+        scene.submit_in(Order::of(2), [(3, put(2, "other"))]).await;
         scene.answer(&scene.one(), Answer::Done(stored(1))).await;
         assert_eq!(scene.reported(), [(3, Outcome::Done(stored(1)))]);
         scene.after(DEADLINE.as_millis() as u64 + RETRY_MS).await;
@@ -695,7 +629,7 @@ fn alternating() -> impl Iterator<Item = (u64, Op)> {
 #[test]
 fn pipeline_on_alternating_groups_takes_one_request() {
     scene(async |scene| {
-        scene.submit_in(1 | MAY_BUNDLE, alternating()).await;
+        scene.submit_in(Order::bundled(1), alternating()).await;
         // The first group's share comes first.
         let by_share = [0, 2, 1, 3, 4].map(stored).into();
         scene.answer(&scene.one(), Answer::Done(Reply::Each(by_share))).await;
@@ -707,7 +641,7 @@ fn pipeline_on_alternating_groups_takes_one_request() {
 #[test]
 fn bundle_with_an_unknown_outcome_is_not_repeated() {
     scene(async |scene| {
-        scene.submit_in(1 | MAY_BUNDLE, alternating()).await;
+        scene.submit_in(Order::bundled(1), alternating()).await;
         scene.answer(&scene.one(), Answer::Forgotten).await;
         let read = Outcome::Refused(Refusal::NoQuorum);
         let outcomes = [Outcome::Unknown, read, Outcome::Unknown, Outcome::Unknown];
@@ -728,7 +662,7 @@ fn bundle_takes_few_scripts_and_no_command_that_inflates_a_value() {
                 };
                 (at, Op::command(line.split(' ').map(word)))
             };
-            scene.submit_in(stream | MAY_BUNDLE, (0..30).map(op)).await;
+            scene.submit_in(Order::bundled(stream), (0..30).map(op)).await;
             assert_eq!(scene.one().request.command.bundled().map(<[Op]>::len), length, "{line}");
         }
     });
@@ -744,7 +678,7 @@ fn sights(versions: &[u64]) -> Answer<Reply> {
 /// Two streams read a key of each group. The groups show these versions, round by round. Returns the streams that get a reply.
 async fn read_jointly(scene: &Scene, rounds: &[[[u64; 2]; 2]]) -> Vec<u64> {
     let reads = [(1, [0, 2]), (2, [1, 3])]
-        .map(|(stream, keys)| (stream, stream | MAY_BUNDLE, of_keys("mget", &keys.map(key))));
+        .map(|(stream, keys)| (stream, Order::bundled(stream), of_keys("mget", &keys.map(key))));
     scene.submit_streams(reads.into()).await;
     for round in rounds {
         let glances = scene.sent();
@@ -779,7 +713,7 @@ fn read_of_a_changed_key_goes_to_the_sequencer_alone() {
 #[test]
 fn bundle_of_reads_goes_to_the_sequencer_if_a_key_is_locked() {
     scene(async |scene| {
-        scene.submit_in(1 | MAY_BUNDLE, (0..).zip([0, 2, 1, 3].map(get))).await;
+        scene.submit_in(Order::bundled(1), (0..).zip([0, 2, 1, 3].map(get))).await;
         for (glance, versions) in scene.sent().iter().zip([[1, 2], [0, 4]]) {
             scene.answer(glance, sights(&versions)).await;
         }
@@ -796,11 +730,11 @@ fn batches_of_other_groups_avoid_a_sequencer_while_it_runs_a_long_command() {
         scene.configure(1, [A, A, B, sequencer]).await;
         let write = async |stream| {
             let op = of_keys("del", &[key(0), key(2)]);
-            scene.submit_in(stream | MAY_BUNDLE, [(stream, op)]).await;
+            scene.submit_in(Order::bundled(stream), [(stream, op)]).await;
             scene.one()
         };
         let first = write(1).await;
-        let is_busy = Message::Served(Served { client_id: 0, answers: vec![] });
+        let is_busy = Message::Busy;
         scene.clerk.send(Name::new(first.node, sequencer, Role::KvServer), is_busy);
         let second = write(2).await;
         let counts = [1, 1].map(|count| Reply::Redis(Value::Integer(count)));
@@ -820,7 +754,7 @@ fn pipeline_with_sessions_goes_in_waves_at_once_while_the_sequencer_is_down() {
         }
         let once =
             |at: u64| Op::Once { client_id: at, serial: 1, op: put(at as u16 % 2 * 2, "v").into() };
-        scene.submit_in(1 | MAY_BUNDLE, (0..8).map(|at| (at, once(at)))).await;
+        scene.submit_in(Order::bundled(1), (0..8).map(|at| (at, once(at)))).await;
         let first = scene.one();
         assert!(matches!(first.request.command, Op::Once { client_id: 0, .. }), "{first:?}");
     });
@@ -831,7 +765,7 @@ fn many_long_pipelines_become_bundles_and_get_no_refusal() {
     scene(async |scene| {
         for stream in 1..=10 {
             let puts = (0..130).map(|at| (at, put(at as u16 % 2 * 2, "v")));
-            scene.submit_in(stream | MAY_BUNDLE, puts).await;
+            scene.submit_in(Order::bundled(stream), puts).await;
         }
         let lengths = scene.sent().into_iter().map(|sent| {
             undivided(sent.request.command, FeatureLevel::NEWEST).bundled().map(<[Op]>::len)
@@ -846,7 +780,7 @@ fn read_of_several_groups_counts_once_towards_the_limit_of_operations() {
     scene(async |scene| {
         for at in 0..65 {
             let read = of_keys("sinter", &[key(0), key(2)]);
-            scene.submit_in((1 + at) | MAY_BUNDLE, [(at, read)]).await;
+            scene.submit_in(Order::bundled(1 + at), [(at, read)]).await;
         }
         assert_eq!(scene.sent().len(), 128);
         assert_eq!(scene.reported(), [(64, Outcome::Refused(Refusal::Busy))]);
@@ -856,7 +790,7 @@ fn read_of_several_groups_counts_once_towards_the_limit_of_operations() {
 #[test]
 fn stream_is_refused_beyond_the_limit_of_operations_in_flight() {
     scene(async |scene| {
-        scene.submit_in(1, (0..65).map(|at| (at, put(0, "v")))).await;
+        scene.submit_in(Order::of(1), (0..65).map(|at| (at, put(0, "v")))).await;
         assert_eq!(scene.sent().len(), 64);
         assert_eq!(scene.reported(), [(64, Outcome::Refused(Refusal::Busy))]);
     });
@@ -865,12 +799,12 @@ fn stream_is_refused_beyond_the_limit_of_operations_in_flight() {
 #[test]
 fn read_of_several_groups_fetches_no_values_that_exceed_a_reply_together() {
     scene(async |scene| {
-        scene.submit_in(1 | MAY_BUNDLE, [(7, of_keys("sinter", &[key(0), key(2)]))]).await;
+        scene.submit_in(Order::bundled(1), [(7, of_keys("sinter", &[key(0), key(2)]))]).await;
         let fetches = scene.sent();
         assert_eq!(fetches.len(), 2);
         for fetch in &fetches {
             assert_ne!(fetch.copy & ASKS_SIZE, 0);
-            let notice = Reply::size_notice((ANSWER_BYTES_MAX / 3 * 2) as u32);
+            let notice = Reply::Size((ANSWER_BYTES_MAX / 3 * 2) as u32);
             scene.answer(fetch, Answer::Done(notice)).await;
         }
         scene.await_attempt().await;
@@ -886,7 +820,7 @@ fn read_of_several_groups_fetches_no_values_that_exceed_a_reply_together() {
 fn late_read_blames_the_majority_only_if_no_round_was_answered() {
     for (answered, refusal) in [(1, Refusal::NoQuorum), (2, Refusal::KeysUnavailable)] {
         scene(async |scene| {
-            scene.submit_in(1 | MAY_BUNDLE, [(7, of_keys("sinter", &[key(0), key(2)]))]).await;
+            scene.submit_in(Order::bundled(1), [(7, of_keys("sinter", &[key(0), key(2)]))]).await;
             for fetch in &scene.sent()[..answered] {
                 scene.answer(fetch, Answer::Done(Reply::Error(KvError::TooMuchToBorrow))).await;
             }
@@ -894,14 +828,4 @@ fn late_read_blames_the_majority_only_if_no_round_was_answered() {
             assert_eq!(scene.reported(), [(7, Outcome::Refused(refusal))]);
         });
     }
-}
-
-#[test]
-fn transaction_on_several_groups_has_no_command_in_the_oldest_encoding() {
-    scene(async |scene| {
-        scene.submit(vec![(7, Op::Atomic { conditions: vec![], ops: vec![get(0), get(2)] })]).await;
-        let Op::Atomic { ops, .. } = scene.one().request.command else { panic!("no transaction") };
-        let forms = ops.iter().filter_map(Op::call).map(|call| call.form);
-        assert_eq!(Vec::from_iter(forms), [Form::Named; 2]);
-    });
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_runtime::internal::lock;
+use quorate_runtime::lock;
 use tokio::{sync::OnceCell, time::Instant};
 
 /// How long a cached answer is valid.

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Mutex};
 
 use bytes::Bytes;
 use derive_more::Display;
-use quorate_protocol::{Name, NodeId, Protocol, decode};
-use quorate_runtime::{Class, DecodeError, Inbox, WireMessage, internal::lock};
+use quorate_protocol::{Name, NodeId, decode};
+use quorate_runtime::{Class, DecodeError, Inbox, WireMessage, lock};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -35,10 +35,6 @@ impl WireMessage for Message {
             Message::Query { .. } => Class::Request,
             Message::Reply { .. } => Class::Answer,
         }
-    }
-
-    fn protocol(&self) -> Protocol {
-        Protocol::INSPECTION
     }
 }
 

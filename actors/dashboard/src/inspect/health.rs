@@ -13,8 +13,8 @@ use crate::{
     state::SharedState,
 };
 
-/// With less free space, a disk counts as full. A node of an older version tells no more than that figure.
-const OLDER_RESERVE_BYTES: u64 = 32 << 20;
+/// With less free space, a disk counts as full.
+const RESERVE_BYTES: u64 = 32 << 20;
 
 pub(crate) async fn gather(state: &SharedState) -> Reports {
     // This comes first, because it makes each node measure its disk.
@@ -49,7 +49,7 @@ pub(crate) async fn gather(state: &SharedState) -> Reports {
                 .filter(|it| it.state != LinkState::Up)
                 .map(|it| it.to)
                 .collect(),
-            lacks_reserve: free.is_some_and(|free| free < OLDER_RESERVE_BYTES),
+            lacks_reserve: free.is_some_and(|free| free < RESERVE_BYTES),
         });
         reports.nodes.insert(node, report);
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_protocol::{GroupId, Name, Role};
-use quorate_runtime::{ActorView, Stats, Waiting, internal::lock};
+use quorate_runtime::{ActorView, Stats, Waiting, lock};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::timeout;
@@ -62,7 +62,7 @@ impl Query {
 pub(super) async fn answer(state: &SharedState, query: Query) -> Result<Box<RawValue>, QueryError> {
     let json = match query {
         Query::Node => {
-            to_raw_value(&Located { state: node(state), zone: state.extras.zone.clone() })
+            to_raw_value(&Located { state: node(state), zone: state.sources.zone.clone() })
         }
         Query::Mailboxes { actor, last } => {
             let all = state.sources.node.mailboxes();
@@ -76,7 +76,7 @@ pub(super) async fn answer(state: &SharedState, query: Query) -> Result<Box<RawV
         Query::Anonymous(query) => {
             let right =
                 if matches!(*query, Query::Trace(_)) { Right::Monitor } else { Right::Configure };
-            return match &state.extras.client_port {
+            return match &state.client_port {
                 Some(port) if !port.grants(&Caller::Anonymous, right) => {
                     Err(QueryError::NeedsLogin)
                 }
@@ -103,7 +103,7 @@ fn stuck(stats: &Stats, actor: &ActorView) -> Option<Step> {
 /// Names an actor that blocks a thread which clients need. Other nodes make up for a slow disk.
 pub(crate) fn hanging(state: &AppState) -> Option<String> {
     let hangs = |stats: &Stats| {
-        !matches!(stats.name().role, Role::Files | Role::Journal)
+        !matches!(stats.name().role, Role::Files | Role::Journal | Role::Fetcher | Role::Scanner)
             && stuck(stats, &stats.actor())
                 .is_some_and(|step| Duration::from_micros(step.age_us) >= HANGS_AFTER)
     };
@@ -152,7 +152,7 @@ fn mailbox(stats: &Stats, last: usize) -> ActorMailbox {
     let recent =
         view.recent[view.recent.len().saturating_sub(last)..].iter().map(|message| RecentMessage {
             kind: stats.name_of(message.kind).into(),
-            // The statistics use the actor names of earlier releases.
+            // The statistics have the labels of the actors.
             from: message
                 .from
                 .parse()

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_protocol::{GroupId, Name, NodeId, Protocol, Role};
-use quorate_runtime::{Link, internal::lock};
+use quorate_runtime::{Link, lock};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::oneshot,
@@ -92,10 +92,9 @@ fn begin(
     let protocol =
         state.sources.cluster.as_ref().and_then(|cluster| cluster.counters().of(node).protocol());
     let mut outgoing = lock(&state.sources.exchange.outgoing);
-    if protocol.is_none_or(|protocol| protocol < Protocol::INSPECTION) {
+    if protocol.is_none() {
         outgoing.silent.remove(&node);
-        let why = if protocol.is_some() { "runs an older version" } else { "is not connected" };
-        return Err(Failure::Refused(why.into()));
+        return Err(Failure::Refused("is not connected".into()));
     }
     outgoing.last_id += 1;
     let id = outgoing.last_id;

@@ -9,7 +9,7 @@ use actix_web::HttpResponse;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use quorate_protocol::{Name, NodeId, Role};
-use quorate_runtime::internal::lock;
+use quorate_runtime::lock;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc,

@@ -74,7 +74,7 @@ impl Reader {
                 // If the reader lags, events are counted but not sent.
                 let room = batches.try_reserve().ok();
                 let batch = self.next(if room.is_some() { self.events_max } else { 0 }).await;
-                let port = self.state.extras.client_port.as_ref();
+                let port = self.state.client_port.as_ref();
                 if port
                     .zip(self.caller.as_ref())
                     .is_some_and(|(port, it)| !port.grants(it, Right::Monitor))

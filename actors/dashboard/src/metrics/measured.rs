@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use quorate_gateway::{Totals, Usage, internal::LIMITS};
+use quorate_gateway::{LIMITS, Totals, Usage};
 use quorate_rsm::Stages;
 
 use super::families::Page;

@@ -4,7 +4,6 @@ import { age, bytes, count, time } from "./words.js";
 
 function state(node) {
   if (!node.reachable) return ["bad", "does not answer"];
-  if (node.older) return ["warning", "answers, older version"];
   if (node.groups.length === 0) return ["warning", "no replica answers"];
   if (node.groups.some((group) => !group.majority)) return ["warning", "reaches no majority"];
   if (node.groups.some((group) => !group.ready)) return ["warning", "recovers"];

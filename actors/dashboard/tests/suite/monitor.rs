@@ -21,7 +21,6 @@ struct Wire(Arc<Mutex<Vec<(NodeId, Message)>>>);
 
 impl Transport for Wire {
     fn send(&self, envelope: Envelope) {
-        assert!(envelope.protocol > Protocol(7), "older versions cannot read it");
         let message = quorate_protocol::decode(&envelope.body).unwrap();
         self.0.lock().unwrap().push((envelope.to.node, message));
     }
@@ -146,17 +145,12 @@ fn unresponsive_peer_delays_no_reply_and_is_polled_less_often() {
 }
 
 #[test]
-fn monitor_lists_older_and_unreachable_peers_without_polling_them() {
+fn monitor_lists_unreachable_peers_without_polling_them() {
     scene(async |scene| {
-        *scene.others.borrow_mut() = vec![(NodeId(2), Some(Protocol(7))), (NodeId(3), None)];
+        *scene.others.borrow_mut() = vec![(NodeId(2), None), (NodeId(3), None)];
         scene.look();
         scene.after(50).await;
-        assert_eq!(scene.last(), [(1, true, Some(0)), (2, true, None), (3, false, None)]);
-        let views = scene.views.lock().unwrap();
-        assert_eq!(
-            views[0].iter().map(|view| view.older).collect::<Vec<_>>(),
-            [false, true, false]
-        );
+        assert_eq!(scene.last(), [(1, true, Some(0)), (2, false, None), (3, false, None)]);
         assert_eq!(scene.wire.0.lock().unwrap().len(), 0);
     });
 }

@@ -10,8 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_clerk::Outcome;
 use quorate_kvserver::{
-    Key, Op, RedisCall, Reply, Value, commands,
-    internal::{Notice, Owner, RosterId, Ticket, Waiting},
+    Key, Notice, Op, Owner, RedisCall, Reply, RosterId, Ticket, Value, Waiting, commands,
 };
 
 use self::polled::{Polled, QueueKey};
@@ -97,9 +96,8 @@ pub(super) struct BlockedClients {
     /// Of those that wait.
     deadlines: BTreeSet<(u64, ConnectionId)>,
     rosters: BTreeMap<RosterId, Roster>,
-    /// The last renewal, and the gateway's name at the last look.
+    /// The last renewal.
     renewed_us: u64,
-    owner: Option<Owner>,
     /// The commands that have parcels.
     served: BTreeSet<Ticket>,
     polled: Polled,
@@ -273,6 +271,7 @@ impl BlockedClients {
             let read = RedisCall {
                 is_read: true,
                 user: Bytes::new(),
+                attachment: None,
                 ..self.clients[&id].call.call.clone()
             };
             self.send(Some(Question::Ready(queue)), Op::Redis(read));
@@ -463,9 +462,7 @@ impl BlockedClients {
 
     /// Renews the rosters, and offers the groups the commands that they may not have queued.
     pub(super) fn look(&mut self, node: &NodeInfo) {
-        let owner = node.owner();
-        let is_new = std::mem::replace(&mut self.owner, owner).is_none() && owner.is_some();
-        if node.now_us < self.renewed_us + RENEW_US && !is_new {
+        if node.now_us < self.renewed_us + RENEW_US {
             return;
         }
         self.renewed_us = node.now_us;
@@ -476,9 +473,7 @@ impl BlockedClients {
         }
         let mut offered = Vec::from_iter(self.polled.waiting());
         offered.retain(|id| {
-            let Some(Blocked { call, .. }) = self.clients.get_mut(id) else { return false };
-            // It may have blocked before the gateway knew the store's feature level.
-            call.draw_ticket(owner, id.0);
+            let Some(Blocked { call, .. }) = self.clients.get(id) else { return false };
             call.ticket.is_some()
                 && (node.has_one_shard()
                     || node.only_group(&Op::Redis(call.call.clone())).is_some())

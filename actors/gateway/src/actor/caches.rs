@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_kvserver::{HashSlot, KeyEvent, internal::EventClasses};
+use quorate_kvserver::{EventClasses, HashSlot, KeyEvent};
 use quorate_protocol::GroupId;
 
 use super::{client::Clients, feeds::Feeds};

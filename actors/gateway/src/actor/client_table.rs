@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use derive_more::{Deref, DerefMut};
 use quorate_runtime::{
     Actor, Context, Node,
-    internal::{Charge, Kind, ledger},
+    ledger::{Charge, Kind},
 };
 use tokio::time::Instant;
 
@@ -208,7 +208,7 @@ impl ClientTable {
         if self.config.counts.totals.unread_bytes.swap(bytes, Relaxed) != bytes
             && let Some((runtime, charge)) = &self.account
         {
-            ledger(runtime).limit(Kind::Replies, ClientMemory::of(node).unread as u64 / 2);
+            runtime.ledger().limit(Kind::Replies, ClientMemory::of(node).unread as u64 / 2);
             self.awaits_readers = charge.set(bytes) == 0;
         }
     }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_runtime::{Timings, TimingsView, internal::lock};
+use quorate_runtime::{Timings, TimingsView, lock};
 use tokio::time::Instant;
 
 use super::timer::LOOK_EVERY;
@@ -81,7 +81,6 @@ impl Totals {
     }
 
     /// What limited the node at the last sample, if clients waited then.
-    #[doc(hidden)]
     pub fn bottleneck(&self) -> Option<Bottleneck> {
         lock(&self.bottleneck).clone()
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_clerk::{Message as ToClerk, Outcomes};
+use quorate_clerk::{Message as ToClerk, Order, Outcomes};
 use quorate_kvserver::Op;
 use quorate_runtime::Sender;
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ impl LeaderWatch {
         for range in topology.map().ranges().iter().filter(|range| range.row.first != 0) {
             firsts.entry(range.row.first).or_insert(*range.slots.start());
         }
-        let read = |slot: &u16| (u64::from(*slot), Op::count((*slot, *slot)));
+        let read = |slot: &u16| (u64::from(*slot), Order::NONE, Op::count((*slot, *slot)));
         let reply = Sender::from_fn(|_, _: Outcomes| {});
         Some(ToClerk::Submit { ops: firsts.values().map(read).collect(), reply })
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use quorate_kvserver::internal::Owner;
+use quorate_kvserver::Owner;
 use quorate_protocol::{NodeId, pending::in_messages};
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +75,7 @@ struct Heard {
 #[derive(Default)]
 struct Peer {
     heard: Option<Heard>,
-    /// Whether it has ever sent news. An older version sends none.
+    /// Whether it has ever sent news.
     speaks: bool,
     /// The last bulletins that it was sent, and has confirmed.
     sent: u64,
@@ -116,10 +116,6 @@ impl Newsroom {
     /// Whether all of a peer's subscriptions are known.
     pub(super) fn knows(&self, node: NodeId) -> bool {
         self.peers.get(&node).and_then(|peer| peer.heard.as_ref()).is_some_and(|it| it.is_whole)
-    }
-
-    pub(super) fn speaks(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.speaks)
     }
 
     pub(super) fn is_due(&self) -> bool {

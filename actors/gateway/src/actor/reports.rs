@@ -3,7 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use quorate_protocol::Role;
-use quorate_runtime::{Context, Event, internal::run_time};
+use quorate_runtime::{Context, Event};
 use tokio::time::Instant;
 
 use super::{
@@ -130,9 +130,11 @@ impl Reports {
         for actor in ctx.node().mailboxes() {
             match actor.name().role {
                 Role::Gateway | Role::Clerk | Role::Rsm | Role::KvServer => {
-                    spent.executing += run_time(&actor)
+                    spent.executing += actor.run_time()
                 }
-                Role::Journal | Role::Files => spent.writing += run_time(&actor),
+                Role::Journal | Role::Files | Role::Fetcher | Role::Scanner => {
+                    spent.writing += actor.run_time()
+                }
                 _ => {}
             }
         }

@@ -8,10 +8,8 @@ use std::{
     rc::Rc,
 };
 
-use quorate_clerk::{
-    MAY_BUNDLE, Message as ToClerk, Outcome, Outcomes, Refusal, Stream, UNORDERED,
-};
-use quorate_kvserver::{KvError, Op, Reply, internal::may_have_long_reply};
+use quorate_clerk::{Message as ToClerk, Order, Outcome, Outcomes, Refusal};
+use quorate_kvserver::{KvError, Op, Reply, may_have_long_reply};
 use quorate_runtime::{Actor, Context, Sender};
 
 use super::{
@@ -32,7 +30,7 @@ type Origin = (ConnectionId, Seq, Option<Ticket>);
 pub(super) struct Requests {
     config: Rc<Wiring>,
     /// The operations of this turn, with their tokens. Each connection is a stream.
-    batch: Vec<(u64, Stream, Op)>,
+    batch: Vec<(u64, Order, Op)>,
     /// The request behind each token that has no outcome yet.
     origins: BTreeMap<u64, Origin>,
     pub(super) admission: Admission,
@@ -117,15 +115,14 @@ impl Requests {
     }
 
     /// The stream of a connection's operation. Only one that is alone in its stream can go to the sequencer.
-    fn stream(&self, (id, is_ordered): (ConnectionId, bool), op: &Op, node: &NodeInfo) -> Stream {
-        let flag = if node.may_bundle() { MAY_BUNDLE } else { 0 };
+    fn stream(&self, (id, is_ordered): (ConnectionId, bool), op: &Op, node: &NodeInfo) -> Order {
         match is_ordered {
-            true => id.0 | flag,
+            true => Order::bundled(id.0),
             // The ids of connections count upwards.
-            false if !node.has_one_shard() && op.keys().nth(1).is_some() && node.may_bundle() => {
-                (MAY_BUNDLE - 1 - self.config.counts.next_token()) | flag
+            false if !node.has_one_shard() && op.keys().nth(1).is_some() => {
+                Order::bundled(u64::MAX - self.config.counts.next_token())
             }
-            false => UNORDERED,
+            false => Order::NONE,
         }
     }
 
@@ -137,13 +134,13 @@ impl Requests {
         op: Op,
         ctx: &mut Context<impl Actor>,
     ) {
-        self.push_in(id.0, (id, seq, None), op, ctx);
+        self.push_in(Order::of(id.0), (id, seq, None), op, ctx);
     }
 
-    fn push_in(&mut self, stream: Stream, origin: Origin, op: Op, ctx: &mut Context<impl Actor>) {
+    fn push_in(&mut self, order: Order, origin: Origin, op: Op, ctx: &mut Context<impl Actor>) {
         let token = self.config.counts.next_token();
         self.origins.insert(token, origin);
-        self.batch.push((token, stream, op));
+        self.batch.push((token, order, op));
         ctx.request_flush();
     }
 
@@ -152,7 +149,7 @@ impl Requests {
         if !self.batch.is_empty() {
             let reply = self.reply.get_or_insert_with(|| outcomes_to(OWN, ctx.mailbox())).clone();
             let ops = std::mem::take(&mut self.batch);
-            self.config.clerk.send(ctx.name(), ToClerk::SubmitInStreams { ops, reply });
+            self.config.clerk.send(ctx.name(), ToClerk::Submit { ops, reply });
         }
     }
 

@@ -24,7 +24,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_clerk::Outcome;
-use quorate_kvserver::{HASH_SLOT_COUNT, KvError, Op, RedisCall, Reply, Value, users::Users};
+use quorate_kvserver::{HASH_SLOT_COUNT, Op, RedisCall, Reply, Value, users::Users};
 use quorate_protocol::NodeId;
 use tokio::time::Instant;
 
@@ -134,8 +134,6 @@ fn parse_users(outcome: Outcome) -> Option<Users> {
             let users = Users::from_lines(lines.into_iter().map(line));
             users.inspect_err(|error| tracing::error!(%error, "the users cannot be read")).ok()
         }
-        // The cluster still has nodes whose version does not support users.
-        Outcome::Done(Reply::Error(KvError::FeatureLevel { .. })) => Some(Users::default()),
         _ => None,
     }
 }

@@ -17,12 +17,7 @@ pub enum Shape {
     /// The store's reply, unchanged.
     Whole,
     /// The node's parameters merged with the store's (CONFIG GET).
-    Parameters {
-        /// The node's parameters.
-        own: Vec<(Value, Value)>,
-        /// The defaults for a store that does not support parameters yet.
-        at_first: Vec<(Value, Value)>,
-    },
+    Parameters(Vec<(Value, Value)>),
     /// At most this many keys of a SCAN result (CLUSTER GETKEYSINSLOT).
     Found(usize),
     /// An array with one element per command (EXEC), or null if a watched key has changed.
@@ -57,9 +52,7 @@ impl Shape {
         match (self, reply) {
             (Shape::Whole, Reply::Redis(value))
             | (Shape::Each(_), Reply::Redis(value @ Value::Error(_))) => value,
-            (Shape::Parameters { own, .. }, Reply::Redis(Value::Map(found))) => {
-                parameters(own, found)
-            }
+            (Shape::Parameters(own), Reply::Redis(Value::Map(found))) => parameters(own, found),
             (Shape::Found(most), Reply::Redis(Value::Array(mut scanned))) => match scanned.pop() {
                 Some(Value::Array(mut keys)) => {
                     keys.truncate(most);
@@ -87,10 +80,6 @@ impl Shape {
     }
 
     fn error(self, error: KvError) -> Value {
-        if let (Shape::Parameters { own, at_first }, KvError::FeatureLevel { .. }) = (&self, error)
-        {
-            return parameters(own.clone(), at_first.clone());
-        }
         match error {
             KvError::OutOfMemory => match self {
                 Shape::Each(_) => Value::error(format!(
@@ -106,9 +95,6 @@ impl Shape {
             KvError::TooManySessions => error::fixed(
                 "TRYAGAIN too many sessions were used within the last hour; the command was not executed",
             ),
-            KvError::CrossShard => {
-                error::fixed("CROSSSLOT Keys in request don't hash to the same slot")
-            }
             KvError::TooMuchToBorrow => Value::error(format!(
                 "ERR the command would move more than {OPERATION_BYTES_MAX} bytes between groups (with values_on_disk, \
                  1/30 of a node's memory if that is less), or list more than {LISTED_KEYS_MAX} keys of one, and was not executed: give large \
@@ -118,9 +104,9 @@ impl Shape {
                 "ERR the command needs feature level {needed}, which is reached once all nodes of the \
                  cluster run a version that has it: see `quorate status`"
             )),
-            // A clerk follows redirects. If it gives up, nothing was executed.
-            KvError::WrongGroup { .. } => refused(Refusal::Moving),
-            // The remaining errors come from older versions, and the clerk has translated them.
+            // A clerk follows redirects, and waits for the groups. If it gives up, nothing was executed.
+            KvError::WrongGroup { .. } | KvError::CrossShard => refused(Refusal::Moving),
+            // The remaining errors are those of level 0, and the clerk has translated them.
             other => Value::error(format!("ERR {other}")),
         }
     }

@@ -3,12 +3,11 @@
 use std::ops::RangeInclusive;
 
 use quorate_kvserver::{
-    Op, VALUE_BYTES_MAX,
+    EventClasses, Op, VALUE_BYTES_MAX,
     commands::{
         config::{PARAMETERS, failed},
         glob,
     },
-    internal::EventClasses,
     users::{CLUSTER_COMMANDS, DEFAULT, Users},
 };
 
@@ -19,7 +18,7 @@ use super::{
     spec::{Call, Spec},
     store, users,
 };
-use crate::{NodeInfo, Settings, resp::Value};
+use crate::{Settings, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("config", "server", SUBCOMMANDS)
     .since("2.0.0")
@@ -87,12 +86,9 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
 }
 
 /// Whether the store keeps a parameter for all nodes.
-fn is_shared(name: &[u8], node: &NodeInfo) -> bool {
+fn is_shared(name: &[u8]) -> bool {
     let is = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
-    match [EVENTS, TIMEOUT].iter().any(is) {
-        true => node.shares_connections(),
-        false => PARAMETERS.iter().any(is) || Users::has_setting(name),
-    }
+    [EVENTS, TIMEOUT].iter().chain(&PARAMETERS).any(is) || Users::has_setting(name)
 }
 
 /// Redis refuses to set this, even to its current value.
@@ -104,13 +100,10 @@ fn get(call: &mut Call<'_>) -> ParseResult {
     let mut own = parameters(call);
     own.retain(|(name, _)| fits(name));
     own.sort();
-    let at_first = [("maxmemory", "0"), ("maxmemory-policy", "noeviction")];
-    let at_first = at_first.into_iter().filter(|(name, _)| fits(name));
-    let at_first: Vec<_> =
-        at_first.map(|(name, value)| (Value::bulk(name), Value::bulk(value))).collect();
+    let asks_store = PARAMETERS.into_iter().any(fits);
     let pair = |(name, value): (&str, String)| (Value::bulk(name.to_owned()), Value::bulk(value));
     let own: Vec<_> = own.into_iter().map(pair).collect();
-    if at_first.is_empty() {
+    if !asks_store {
         return Ok(Action::Answer(Value::Map(own)));
     }
     match store::forward(call)? {
@@ -118,7 +111,7 @@ fn get(call: &mut Call<'_>) -> ParseResult {
             // All groups have the same parameters, so query only one.
             asked.slots.truncate(1);
             asked.slots.iter_mut().for_each(|slots| *slots = (0, 0));
-            let shape = Shape::Parameters { own, at_first };
+            let shape = Shape::Parameters(own);
             Ok(Action::Operate { op: Op::Redis(asked), shape })
         }
         action => Ok(action),
@@ -169,25 +162,19 @@ fn set(call: &mut Call<'_>) -> ParseResult {
         }
         if let Some(set) = set_own(&mut settings, &name, call.arg(at + 1)) {
             set?;
-            if is_shared(name.as_bytes(), call.node) {
+            if is_shared(name.as_bytes()) {
                 settings.idle_s_max = 0;
             }
             named.push(name);
             continue;
         }
         if name == EVENTS {
-            if call.node.shares_connections() {
-                EventClasses::parse(call.arg(at + 1))
-                    .map_err(|why| failed(&name, &why.to_string()))?;
-            } else if call.arg(at + 1).iter().any(|class| !b"Ag$lshzxeKEtmdn".contains(class)) {
-                let why = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
-                return Err(failed(&name, why));
-            }
+            EventClasses::parse(call.arg(at + 1)).map_err(|why| failed(&name, &why.to_string()))?;
             named.push(name);
             continue;
         }
         match own.iter().find(|(own, _)| *own == name) {
-            _ if is_shared(name.as_bytes(), call.node) => {}
+            _ if is_shared(name.as_bytes()) => {}
             Some((name, value))
                 if call.arg(at + 1).eq_ignore_ascii_case(value.as_bytes())
                     && *name != IMMUTABLE => {}
@@ -200,7 +187,7 @@ fn set(call: &mut Call<'_>) -> ParseResult {
         named.push(name);
     }
     if settings != call.node.settings {
-        named.retain(|name| is_shared(name.as_bytes(), call.node));
+        named.retain(|name| is_shared(name.as_bytes()));
         if named.is_empty() {
             return Ok(Action::Gateway(GatewayCall::Configure(settings)));
         }
@@ -214,7 +201,7 @@ fn set(call: &mut Call<'_>) -> ParseResult {
     }
     let mut at = 2;
     while at < call.len() {
-        match is_shared(call.arg(at), call.node) {
+        match is_shared(call.arg(at)) {
             true => at += 2,
             false => drop(call.args.drain(at..at + 2)),
         }

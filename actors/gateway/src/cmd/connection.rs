@@ -164,7 +164,7 @@ fn hello(call: &mut Call<'_>) -> ParseResult {
     }
     let pairs = [
         ("server", Value::bulk("redis")),
-        ("version", Value::bulk(call.node.redis_version())),
+        ("version", Value::bulk(crate::node::REDIS_VERSION)),
         ("proto", Value::Integer(protocol.number())),
         ("id", Value::count(call.session.id)),
         ("mode", Value::bulk(call.session.mode(call.node))),

@@ -74,7 +74,7 @@ fn modules(_: &Call<'_>) -> Vec<(&'static str, String)> {
 
 fn server(Call { node, session, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     vec![
-        ("redis_version", node.redis_version().into()),
+        ("redis_version", crate::node::REDIS_VERSION.into()),
         ("quorate_version", node.program.version.clone()),
         ("redis_mode", session.mode(node).into()),
         ("availability_zone", node.topology.zone.clone().unwrap_or_default()),

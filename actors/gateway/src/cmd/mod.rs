@@ -60,13 +60,6 @@ use spec::is_of;
 use table::TABLE;
 use users::Rejection;
 
-/// The former name of [`TrackingMode`].
-pub type Counted = TrackingMode;
-/// The former name of [`MembershipOutcome`].
-pub type Managed = MembershipOutcome;
-/// The former name of [`WatchList`].
-pub type Watching = WatchList;
-
 /// Commands that affect more than the store and are not allowed in a transaction.
 const ALONE: [&str; 12] = [
     "acl",

@@ -1,9 +1,9 @@
 //! Redirects with MOVED, as Redis Cluster does, if that is configured. This node answers all other
-//! requests itself, wherever their data is. From the feature level of loans on, that includes
+//! requests itself, wherever their data is. That includes
 //! requests on several hash slots.
 
 use bytes::Bytes;
-use quorate_kvserver::{HashSlot, Op};
+use quorate_kvserver::HashSlot;
 
 use super::spec::Spec;
 use crate::resp::Value;
@@ -25,8 +25,7 @@ pub(super) fn elsewhere(
     let mut slots = spec.keys_of(args).map(|key| HashSlot::of(key).number());
     let slot = slots.next()?;
     if slots.any(|other| other != slot) {
-        let refusal = || Value::error("CROSSSLOT Keys in request don't hash to the same slot");
-        return (!node.replicas.have_level(Op::LOANS)).then(refusal);
+        return None;
     }
     let row = node.topology.map().row(slot);
     let by_replica = session.reads_replicas && spec.has_flag("readonly");

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    CURSOR_POSITION, Form, HASH_SLOT_COUNT, Op, RedisCall, Row,
+    CURSOR_POSITION, HASH_SLOT_COUNT, Op, RedisCall, Row,
     commands::{self, StoreCommand},
 };
 use quorate_shardmaster::ShardId;
@@ -13,7 +13,6 @@ use super::{
     spec::{Call, Spec},
 };
 use crate::{NodeInfo, Redirect, resp::Value};
-use quorate_protocol::FeatureLevel;
 
 const ALL_SLOTS: (u16, u16) = (0, HASH_SLOT_COUNT - 1);
 
@@ -80,13 +79,12 @@ fn scanned(call: &mut Call<'_>, slots: &[(u16, u16)]) -> Option<(u16, u16)> {
 /// Forwards a command to the store unchanged.
 pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     call.check_lengths()?;
-    if call.spec.name == "swapdb"
-        && call.node.is_sharded()
-        && call.node.replicas.have_level(FeatureLevel::LOW_COSTS)
+    let mut row = Row::of(&call.args);
+    if let ("swapdb", [_, one, other], true) =
+        (call.spec.name, &call.args[..], call.node.is_sharded())
     {
-        call.args.splice(..1, ["config", "set", commands::config::SWAP].map(Bytes::from));
+        RedisCall { args: call.args, row, .. } = RedisCall::renumber(one.clone(), other.clone());
     }
-    let row = Row::of(&call.args);
     let command = row.command(&call.args);
     let is_read = command.is_some_and(|command| command.only_reads(&call.args));
     let is_whole = command.is_some_and(|command| command.keys.first == 0);
@@ -132,8 +130,8 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     } else {
         Bytes::new()
     };
-    let form = Form::default();
-    let mut forwarded = RedisCall { args, is_read, database, unix_us, slots, user, form, row };
+    let mut forwarded =
+        RedisCall { args, is_read, database, unix_us, slots, user, row, ..RedisCall::default() };
     if is_script {
         crate::attachments::add_subscribers(&mut forwarded, call.node);
     }
@@ -149,7 +147,7 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
         && call.session.protocol.number() == 3
         && has_two_shapes()
     {
-        quorate_redis::internal::Attachment::change(&mut forwarded, |it| it.module.is_resp3 = true);
+        forwarded.attach(|it| it.module.is_resp3 = true);
     }
     Ok(Action::Operate { op: Op::Redis(forwarded), shape: Shape::Whole })
 }

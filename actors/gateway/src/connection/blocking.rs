@@ -1,6 +1,6 @@
 //! How the gateway queues, retries and ends a connection's blocking command.
 
-use quorate_kvserver::{commands, internal::Ticket};
+use quorate_kvserver::{Ticket, commands};
 
 use super::{Connection, Seq};
 use crate::{resp::Value, waiting::BlockingCall};

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use quorate_clerk::{Outcome, Refusal};
-use quorate_kvserver::{Need, Op, RedisCall, Reply, commands, internal::chain};
-use quorate_protocol::FeatureLevel;
+use quorate_kvserver::{Need, Op, RedisCall, Reply, chain, commands};
 
 use super::{Connection, Seq, pending::changes_users};
 use crate::{
@@ -40,11 +39,11 @@ fn is_on_keys(args: &[Bytes]) -> bool {
 
 impl Connection {
     /// Whether requests may be read before their turn. One that is not executed is read again, so reading it must have no other effect.
-    fn may_chain(&self, node: &NodeInfo, level: FeatureLevel) -> bool {
+    fn may_chain(&self, node: &NodeInfo) -> bool {
         let is_plain = self.session.tracking.is_none()
             && self.session.replies == Replies::On
             && node.monitors.is_empty();
-        is_plain && node.has_one_shard() && node.replicas.have_level(level)
+        is_plain && node.has_one_shard()
     }
 
     /// Makes a chain of a blocking command and the commands on keys behind it, or of changes of other users than the
@@ -61,10 +60,7 @@ impl Connection {
             }
             false => is_on_keys(args),
         };
-        if !self.may_chain(node, FeatureLevel::LOW_COSTS)
-            || !self.ahead.is_empty()
-            || !joins(&first.args)
-        {
+        if !self.may_chain(node) || !self.ahead.is_empty() || !joins(&first.args) {
             return None;
         }
         let first = Link {
@@ -76,7 +72,7 @@ impl Connection {
 
     /// Makes a chain of a `WATCH` whose transaction has arrived behind other commands, and of all such requests that follow.
     pub(super) fn chain_watch(&mut self, call: &RedisCall, node: &NodeInfo) -> Option<(Op, Links)> {
-        let may_chain = self.may_chain(node, FeatureLevel::CHAINED_WATCH) && self.unchained == 0;
+        let may_chain = self.may_chain(node) && self.unchained == 0;
         if !may_chain || self.session.watched != WatchList::default() {
             return None;
         }

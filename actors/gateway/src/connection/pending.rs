@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_clerk::{Outcome, Refusal};
 use quorate_kvserver::users::Users;
-use quorate_kvserver::{KvError, Op, RedisCall, Reply};
+use quorate_kvserver::{Op, RedisCall, Reply};
 
 use super::{chains::Links, submission::Work};
 use crate::{
@@ -91,7 +91,7 @@ pub(super) fn changes_users(op: &Op) -> bool {
             call.args[0].eq_ignore_ascii_case(b"acl")
                 || call.args[0].eq_ignore_ascii_case(b"config") && call.args.iter().any(is_switch)
         }
-        Op::Atomic { ops, .. } => ops.iter().any(changes_users),
+        Op::Atomic { ops, .. } | Op::Chain { ops, .. } => ops.iter().any(changes_users),
         _ => false,
     }
 }
@@ -102,10 +102,6 @@ pub(super) fn of_reads(outcome: Outcome, count: usize) -> Vec<Outcome> {
     let each = match outcome {
         Outcome::Done(Reply::Each(replies)) if replies.len() == count => {
             return replies.into_iter().map(Outcome::Done).collect();
-        }
-        // The shard has moved to a group with a lower feature level.
-        Outcome::Done(Reply::Error(KvError::FeatureLevel { .. })) => {
-            Outcome::Refused(Refusal::Busy)
         }
         Outcome::Unknown | Outcome::Maybe => Outcome::Refused(Refusal::NoQuorum),
         other => other,

@@ -1,9 +1,6 @@
 //! What a caching client reads.
 
-use quorate_kvserver::{
-    Key, Op, RedisCall,
-    internal::{Tracker, take_reads},
-};
+use quorate_kvserver::{Key, Op, RedisCall, Tracker, take_reads};
 
 use super::{Connection, Seq};
 use crate::{NodeInfo, attachments::add_tracking, cmd::Action, resp::Value};

@@ -2,8 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_kvserver::Op;
-use quorate_protocol::{FeatureLevel, GroupId};
+use quorate_protocol::GroupId;
 
 use crate::{ClusterStatus, ColdStats, GroupSummary, Keys, KeyspaceStats, Persistence};
 
@@ -15,12 +14,8 @@ const HANG_AFTER: Duration = Duration::from_secs(2);
 pub struct ReplicaSummary {
     /// Whether the node is still recovering, or already stopping.
     loading: bool,
-    /// The feature levels of the groups with a local replica.
-    levels: BTreeMap<GroupId, FeatureLevel>,
-    /// The level that all groups of a sharded store follow. A node that stands by knows no other.
-    pub(super) shardmaster_level: Option<FeatureLevel>,
-    /// Whether a group is known to lack [`FeatureLevel::ONE_STORE`], or waits for others to reach it.
-    may_lack_one_store: bool,
+    /// The groups with a local replica.
+    groups: Vec<GroupId>,
     /// Bytes of the keys and values in this node's replicas.
     bytes: u64,
     /// The replicas' keyspace statistics.
@@ -62,7 +57,7 @@ impl ReplicaSummary {
     /// Whether the reports have stopped. The gateway may have its own thread, and run while a replica does not.
     pub(crate) fn hang(&self) -> bool {
         self.unanswered.is_some_and(|(first, latest)| latest - first >= HANG_AFTER)
-            && !self.levels.is_empty()
+            && !self.groups.is_empty()
     }
 
     pub(super) fn on_status(&mut self, status: &ClusterStatus, now_us: u64) {
@@ -102,7 +97,7 @@ impl ReplicaSummary {
             persistence.is_full |= is_full;
         }
         // In the first status, the age of existing snapshots is unknown.
-        if persistence.snapshots > self.persistence.snapshots && !self.levels.is_empty() {
+        if persistence.snapshots > self.persistence.snapshots && !self.groups.is_empty() {
             self.snapshot_us = now_us;
         }
         self.persistence = persistence;
@@ -115,12 +110,7 @@ impl ReplicaSummary {
             ..more
         });
         self.loading = groups.values().any(|group| !group.ready);
-        // A new group jumps from the first level to the newest, and runs no transactions before the
-        // jump.
-        let older = Op::ATOMIC..FeatureLevel::ONE_STORE;
-        self.may_lack_one_store =
-            groups.values().any(|group| group.is_ahead || older.contains(&group.feature_level));
-        self.levels = groups.iter().map(|(id, group)| (*id, group.feature_level)).collect();
+        self.groups = groups.keys().copied().collect();
     }
 
     /// Records the keys that each group of a sharded store serves, by database.
@@ -145,28 +135,7 @@ impl ReplicaSummary {
     }
 
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> {
-        self.levels.keys().copied()
-    }
-
-    /// The feature level of a group, or `None` if it has no replica here.
-    pub(super) fn level(&self, group: GroupId) -> Option<FeatureLevel> {
-        self.levels.get(&group).copied()
-    }
-
-    /// Whether there are local replicas, and all have this feature level.
-    pub(crate) fn have_level(&self, level: FeatureLevel) -> bool {
-        self.levels.values().min().is_some_and(|lowest| *lowest >= level)
-    }
-
-    /// Whether a transaction may reach a node of an older version.
-    pub(crate) fn may_lack_one_store(&self) -> bool {
-        self.may_lack_one_store
-    }
-
-    /// Whether all groups that serve keys are known to have [`FeatureLevel::ONE_STORE`].
-    pub(crate) fn are_one_store(&self) -> bool {
-        !self.may_lack_one_store
-            && self.levels.values().any(|level| *level >= FeatureLevel::ONE_STORE)
+        self.groups.iter().copied()
     }
 
     /// The keyspace statistics.

@@ -51,8 +51,6 @@ pub struct Topology {
     pub(crate) families: Arc<Families>,
     /// A random number that names the running gateway.
     pub(crate) life: Option<u64>,
-    /// Whether a reachable peer has never sent news.
-    pub(crate) may_have_older_peer: bool,
     pub(crate) zone: Option<String>,
     /// The known leaders of the groups with a local replica.
     leaders: BTreeMap<GroupId, NodeId>,
@@ -75,7 +73,6 @@ impl Topology {
     }
 
     /// Sets the zone that clients are told.
-    #[doc(hidden)]
     pub fn set_zone(&mut self, zone: Option<String>) {
         self.zone = zone;
     }
@@ -91,12 +88,6 @@ impl Topology {
     pub fn on_sharded(&mut self) {
         self.sharding = ShardingStage::Placed;
         self.remap();
-    }
-
-    /// The former name of [`Self::on_sharded`].
-    #[deprecated(note = "use `on_sharded`")]
-    pub fn on_divided(&mut self) {
-        self.on_sharded();
     }
 
     /// Sets the leaders of the local groups. An unreachable leader is ignored as stale.
@@ -268,12 +259,6 @@ impl Topology {
     /// Whether the store is sharded.
     pub fn is_sharded(&self) -> bool {
         self.sharding.is_sharded()
-    }
-
-    /// The former name of [`Self::is_sharded`].
-    #[deprecated(note = "use `is_sharded`")]
-    pub fn is_divided(&self) -> bool {
-        self.is_sharded()
     }
 
     /// The master reported to Sentinel clients: the leader of the first hash slot. Any node would

@@ -13,7 +13,7 @@ use quorate_clerk::{Message as ToClerk, Outcome, Outcomes};
 use quorate_gateway::{Config, Counts, Gateway, Message, Publication, Redirect, Topology, Usage};
 use quorate_kvserver::{Changes, Database, KeyEvent, Machine, Op, Reply, Value};
 use quorate_protocol::{FeatureLevel, Name, NodeId, Role, log::Index};
-use quorate_rsm::{At, StateMachine};
+use quorate_rsm::At;
 use quorate_runtime::{Actor, Context, CrashMode, Limits, Mailbox, Node, PendingActor, Sender};
 use quorate_shardmaster::{Command, ShardMaster};
 use quorate_tls::{Authority, Credentials, Encryption, Tls, client_config};
@@ -45,7 +45,7 @@ impl Clerk {
             self.at.index = self.at.index.next();
             let answer = match op.is_read() {
                 true => self.machine.read(self.at, &op.clone().into()).expect("nothing is due"),
-                false => self.machine.apply(self.at, op.clone().into()),
+                false => self.machine.execute_alone(self.at, op.clone().into()),
             };
             match answer {
                 Reply::Redis(Value::Boolean(false)) => {
@@ -64,11 +64,9 @@ impl Actor for Clerk {
 
     fn receive(&mut self, _: Name, message: ToClerk, ctx: &mut Context<Self>) {
         match message {
-            ToClerk::SubmitInStreams { ops, reply } => {
-                let ops = ops.into_iter().map(|(token, _, op)| (token, op)).collect();
-                self.receive(ctx.name(), ToClerk::Submit { ops, reply }, ctx);
-            }
+            ToClerk::Busy | ToClerk::Families(_) => {}
             ToClerk::Submit { ops, reply } => {
+                let ops = Vec::from_iter(ops.into_iter().map(|(token, _, op)| (token, op)));
                 if let Some((_, Op::Redis(call))) = ops.first()
                     && let [_, key] = &call.args[..]
                     && key == "changes-now"
@@ -105,14 +103,13 @@ impl Actor for Clerk {
                     if self.awaited.is_empty()
                         && let Some(op) = OVERTAKING.take()
                     {
-                        self.machine.apply(self.at, op.into());
+                        self.machine.execute_alone(self.at, op.into());
                     }
                 }
             }
             ToClerk::Wait { token, op, reply } => self.submit(vec![(token, op)], reply, ctx.name()),
             ToClerk::Administer { calls, reply } => {
-                let at = At { index: Index(1), time_ms: 0 };
-                let done = |(token, call)| (token, Outcome::Done(self.master.apply(at, call)));
+                let done = |(token, call)| (token, Outcome::Done(self.master.execute(call)));
                 let outcomes = calls.into_iter().map(done).collect();
                 let newest = self.master.newest().clone();
                 self.gateway.send(ctx.name(), Message::Configured(newest));
@@ -237,7 +234,7 @@ fn encrypted_scene(
         clerk.spawn(move |_| {
             let mut master = ShardMaster::default();
             let at = At { index: Index(1), time_ms: 0 };
-            master.apply(at, Command::Form { shards: 2 });
+            master.execute(Command::Form { shards: 2 });
             let mut machine = Machine::whole();
             machine.on_feature_level(FeatureLevel::NEWEST);
             let (awaited, late) = (vec![], vec![]);

@@ -1,7 +1,7 @@
 //! Compares random subscription commands with Redis, byte for byte. See `redis.rs`.
 
-use quorate_gateway::resp::client::AnswerDecoder;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use quorate_gateway::AnswerDecoder;
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::common::{
@@ -49,7 +49,7 @@ fn words(rng: &mut ChaCha8Rng) -> Vec<&'static str> {
 }
 
 fn answers(bytes: &[u8]) -> usize {
-    let mut decoder = AnswerDecoder::new();
+    let mut decoder = AnswerDecoder::default();
     decoder.buffer().extend_from_slice(bytes);
     std::iter::from_fn(|| decoder.decode().expect("answers")).count()
 }

@@ -9,7 +9,6 @@ use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::{Command, Reply as Administered, ShardId};
 
 const MOVED: &str = "-MOVED 15495 192.0.2.7:7002\n";
-const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot\n";
 const NOT_AN_INTEGER: &str = "-ERR value is not an integer or out of range\n";
 
 fn redirecting(node: NodeInfo) -> Server {
@@ -219,14 +218,11 @@ fn follower_replies_moved_in_redirect_mode() {
         ("SET a", "-ERR wrong number of arguments for 'set' command\n"),
         ("MGET {a}1 {a}2 a", MOVED),
         ("MSET a 1 {a}2 2", MOVED),
-        ("DEL a b", CROSSSLOT),
-        ("UNLINK a b", CROSSSLOT),
-        ("EXISTS a a b", CROSSSLOT),
-        ("MGET a b", CROSSSLOT),
-        ("MSET a 1 b 2", CROSSSLOT),
         ("MSET a b {a}1 c", MOVED),
         ("VPUT a x 0", MOVED),
-        // Any node serves commands without keys.
+        // Any node serves commands with keys of several hash slots, or without keys.
+        ("DEL a b", ":0\n"),
+        ("MGET a b", "*2\n$-1\n$-1\n"),
         ("PING", "+PONG\n"),
         ("DBSIZE", ":0\n"),
         ("CLUSTER COUNTKEYSINSLOT 15495", ":0\n"),
@@ -236,7 +232,7 @@ fn follower_replies_moved_in_redirect_mode() {
     server.node.counters.errors = server.connection.tally().errors;
     server.transcript(&[(
         "INFO errorstats",
-        "$91\n# Errorstats\nerrorstat_CROSSSLOT:count=5\nerrorstat_ERR:count=1\n\
+        "$62\n# Errorstats\nerrorstat_ERR:count=1\n\
          errorstat_MOVED:count=7\n\n",
     )]);
     assert_eq!(server.node.counters.errors.moved(), 7);
@@ -246,7 +242,7 @@ fn follower_replies_moved_in_redirect_mode() {
 
     // As soon as this node leads, or no leader is known, it answers.
     server.node.on_status(&status(&[(1, 1)]));
-    server.transcript(&[("SET a 1", "+OK\n"), ("MGET a b", CROSSSLOT)]);
+    server.transcript(&[("SET a 1", "+OK\n")]);
     server.node.on_status(&status(&[(1, 3)]));
     server.transcript(&[("GET a", "-MOVED 15495 192.0.2.7:7003\n")]);
     server.node.on_status(&status(&[(1, 0)]));
@@ -273,7 +269,6 @@ fn replicas_answer_reads_after_readonly() {
         ("READONLY", "+OK\n"),
         ("GET a", "$-1\n"),
         ("MGET {a}1 {a}2", "*2\n$-1\n$-1\n"),
-        ("MGET a b", CROSSSLOT),
         ("SET a 1", MOVED),
         ("GETDEL a", MOVED),
     ]);
@@ -324,7 +319,7 @@ fn redirects_keep_their_position_in_the_pipeline() {
     server.connection = connection();
     let c = &mut server.connection;
     for line in
-        ["INCR b", "GET a", "SHARDS QUERY 9", "INCR b", "MGET a b", "SHARDS MOVE 0 2", "PING"]
+        ["INCR b", "GET a", "SHARDS QUERY 9", "INCR b", "GET foo", "SHARDS MOVE 0 2", "PING"]
     {
         c.feed(&request(&line.split(' ').collect::<Vec<_>>()));
     }
@@ -354,7 +349,7 @@ fn redirects_keep_their_position_in_the_pipeline() {
     assert_eq!(output(c), format!(":1\r\n{text}").into_bytes());
     c.administered(Seq(2), Outcome::Refused(Refusal::NotReady));
     let expected = "-LOADING the node is not ready; the command was not executed\r\n:2\r\n\
-        -CROSSSLOT Keys in request don't hash to the same slot\r\n:2\r\n+PONG\r\n";
+        -MOVED 12182 192.0.2.7:7003\r\n:2\r\n+PONG\r\n";
     assert_eq!(output(c), expected.as_bytes());
 }
 

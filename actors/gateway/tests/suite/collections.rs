@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_gateway::resp::client::AnswerDecoder;
+use quorate_gateway::AnswerDecoder;
 use quorate_kvserver::{Value, commands};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -25,7 +25,7 @@ const CHOSEN: [&str; 4] = ["hrandfield", "spop", "srandmember", "zrandmember"];
 
 /// Decodes replies, and sorts the unordered ones.
 fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
-    let mut decoder = AnswerDecoder::new();
+    let mut decoder = AnswerDecoder::default();
     decoder.buffer().extend_from_slice(bytes);
     let answer = |words: &Words| {
         let mut answer = decoder.decode().expect("answers").expect("one for each request");
@@ -139,7 +139,7 @@ fn random_collection_commands_match_redis() {
 #[test]
 fn random_member_commands_return_only_existing_members() {
     let mut ours = Ours::as_redis_7();
-    let mut decoder = AnswerDecoder::new();
+    let mut decoder = AnswerDecoder::default();
     let mut ask = |words: &[&str]| {
         decoder.buffer().extend_from_slice(&ours.send(&request(words)));
         decoder.decode().expect("an answer").expect("a whole one")

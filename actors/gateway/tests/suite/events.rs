@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_kvserver::{Value, commands, commands::StoreCommand};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{

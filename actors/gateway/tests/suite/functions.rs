@@ -1,6 +1,6 @@
 //! Compares FUNCTION and FCALL with Redis, byte for byte.
 
-use quorate_gateway::resp::client::AnswerDecoder;
+use quorate_gateway::AnswerDecoder;
 use quorate_kvserver::{Value, commands};
 
 use crate::common::{
@@ -51,7 +51,7 @@ fn function_dumps_are_interchangeable_with_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let mut ours = Ours::new();
     let dumped = |answer: Vec<u8>| {
-        let mut decoder = AnswerDecoder::new();
+        let mut decoder = AnswerDecoder::default();
         decoder.buffer().extend_from_slice(&answer);
         match decoder.decode() {
             Ok(Some(Value::Bulk(dumped))) => dumped,

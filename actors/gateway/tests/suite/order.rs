@@ -3,23 +3,19 @@
 
 use quorate_clerk::Outcome;
 use quorate_gateway::{Submission, Work};
-use quorate_kvserver::Op;
-use quorate_protocol::{
-    FeatureLevel,
-    planted_bugs::{Bug, plant},
-};
-use rand::{Rng, SeedableRng};
+use quorate_protocol::planted_bugs::{Bug, plant};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use crate::{
     actor::{Scene, scene},
-    common::{Server, node_at, output, request},
+    common::{Server, output, request},
 };
 
 /// Whether a random pipeline gets the same replies as its commands sent one by one. The pipeline
 /// arrives in random fragments. Writes execute in order, and reads at any time.
-fn is_sequential(level: FeatureLevel, seed: u64) -> bool {
+fn is_sequential(seed: u64) -> bool {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut command = |_| {
         request(&[
@@ -31,7 +27,7 @@ fn is_sequential(level: FeatureLevel, seed: u64) -> bool {
     let mut reference = Server::new();
     let expected: Vec<u8> = commands.iter().flat_map(|command| reference.send(command)).collect();
 
-    let Server { mut store, mut connection, node, .. } = Server::of(node_at(level));
+    let Server { mut store, mut connection, node, .. } = Server::new();
     let (mut open, mut replies) = (vec![], vec![]);
     loop {
         let count = rng.random_range(..=commands.len().min(8));
@@ -56,13 +52,11 @@ fn is_sequential(level: FeatureLevel, seed: u64) -> bool {
 
 #[test]
 fn pipelined_commands_get_the_same_replies_as_sequential_ones() {
-    for level in [FeatureLevel::FIRST, Op::ATOMIC] {
-        assert_eq!((0..100).find(|seed| !is_sequential(level, *seed)), None, "level {level}");
-        plant(Some(Bug::ReadsBesideWrites));
-        let is_found = (0..100).any(|seed| !is_sequential(level, seed));
-        plant(None);
-        assert!(is_found, "level {level}: the planted error was not found");
-    }
+    assert_eq!((0..100).find(|seed| !is_sequential(*seed)), None);
+    plant(Some(Bug::ReadsBesideWrites));
+    let is_found = (0..100).any(|seed| !is_sequential(seed));
+    plant(None);
+    assert!(is_found, "the planted error was not found");
 }
 
 /// Whether a subscriber gets a message while the write before it has no outcome.

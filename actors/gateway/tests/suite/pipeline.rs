@@ -1,6 +1,6 @@
 //! Ordering, limits and shutdown of a connection with operations in flight.
 
-use crate::common::{connection, node, node_at, output, request, words_of};
+use crate::common::{connection, node, output, request, words_of};
 use bytes::BytesMut;
 use quorate_clerk::{Outcome, Refusal};
 use quorate_gateway::{Connection, OUTPUT_BYTES_MAX, OUTSTANDING_MAX, Seq, Submission, Work};
@@ -74,32 +74,16 @@ fn reply_uses_the_resp_version_in_effect_at_its_request() {
     );
 }
 
-/// GATEWAY-2, below the feature level at which reads go through the log.
-#[test]
-fn pipelined_reads_and_writes_wait_for_each_other_at_old_feature_levels() {
-    let mut c = connection();
-    let submissions = send(&mut c, &["INCR a", "GET b", "GET a", "GET b", "INCR a"]);
-    assert_eq!(seqs(&submissions), [0], "no read may overtake INCR a");
-    assert!(!c.wants_input());
-    c.complete(Seq(0), done(1));
-    let submissions = c.advance(&node());
-    assert_eq!(seqs(&submissions), [1, 2, 3], "INCR a must not overtake a read");
-    assert_eq!(words(&submissions[1]), "GET a");
-    (1..=3).for_each(|seq| c.complete(Seq(seq), Outcome::Done(Reply::Redis(Value::Null))));
-    assert_eq!(seqs(&c.advance(&node())), [4]);
-    assert!(c.wants_input());
-}
-
-/// At the required feature level, reads are not held back.
+/// GATEWAY-2.
 #[test]
 fn read_pipelined_after_a_write_goes_through_the_log() {
-    let node = node_at(Op::ATOMIC);
+    let node = node();
     let mut c = connection();
-    for line in ["INCR a", "GET a", "INCR a", "GET b", "DBSIZE", "GET a"] {
+    for line in ["INCR a", "GET a", "INCR a", "GET b"] {
         c.feed(&request(&line.split(' ').collect::<Vec<_>>()));
     }
     let submissions = c.advance(&node);
-    assert_eq!(seqs(&submissions), [0, 1, 2, 3], "DBSIZE names no key");
+    assert_eq!(seqs(&submissions), [0, 1, 2, 3]);
     assert_eq!(words(&submissions[1]), "(GET a)");
     assert_eq!(words(&submissions[3]), "(GET b)");
     let value = |text: &'static str| Reply::Redis(Value::bulk(text));
@@ -108,7 +92,6 @@ fn read_pipelined_after_a_write_goes_through_the_log() {
     c.complete(Seq(2), done(2));
     c.complete(Seq(3), Outcome::Done(Reply::Each(vec![Reply::Redis(Value::Null)])));
     assert_eq!(text(&mut c), ":1\\r\\n$1\\r\\n1\\r\\n:2\\r\\n$-1\\r\\n");
-    assert_eq!(seqs(&c.advance(&node)), [4, 5]);
     // A read with an unknown outcome has no effects.
     let mut c = connection();
     for line in ["INCR a", "GET a"] {
@@ -120,36 +103,36 @@ fn read_pipelined_after_a_write_goes_through_the_log() {
     assert!(text(&mut c).contains("-CLUSTERDOWN"));
 }
 
-fn send_at_level(connection: &mut Connection, lines: &[&str]) -> Vec<String> {
+fn sent_by(connection: &mut Connection, lines: &[&str]) -> Vec<String> {
     lines.iter().for_each(|line| connection.feed(&request(&line.split(' ').collect::<Vec<_>>())));
-    connection.advance(&node_at(Op::ATOMIC)).iter().map(words).collect()
+    connection.advance(&node()).iter().map(words).collect()
 }
 
 #[test]
 fn reads_go_through_the_log_only_when_pipelined_with_writes() {
-    assert_eq!(send_at_level(&mut connection(), &["GET a", "GET b"]), ["GET a", "GET b"]);
+    assert_eq!(sent_by(&mut connection(), &["GET a", "GET b"]), ["GET a", "GET b"]);
     // Reads share an operation once the connection has had a short reply.
     let mut c = connection();
-    send_at_level(&mut c, &["GET a"]);
+    sent_by(&mut c, &["GET a"]);
     c.complete(Seq(0), done(0));
-    let sent = send_at_level(&mut c, &["GET a", "MGET a b", "INCR c", "GET d"]);
+    let sent = sent_by(&mut c, &["GET a", "MGET a b", "INCR c", "GET d"]);
     assert_eq!(sent, ["(GET a; MGET a b)", "INCR c", "(GET d)"]);
 
     let mut c = connection();
-    assert_eq!(send_at_level(&mut c, &["GET a"]), ["GET a"]);
-    assert_eq!(send_at_level(&mut c, &["GET b", "INCR c"]), ["GET b"], "GET a has left already");
+    assert_eq!(sent_by(&mut c, &["GET a"]), ["GET a"]);
+    assert_eq!(sent_by(&mut c, &["GET b", "INCR c"]), ["GET b"], "GET a has left already");
 
     let (mut c, lines) = (connection(), [&["INCR a"][..], &["GET b"; 100]].concat());
-    send_at_level(&mut c, &["GET a"]);
+    sent_by(&mut c, &["GET a"]);
     c.complete(Seq(0), done(0));
     assert_eq!(
-        send_at_level(&mut c, &lines),
+        sent_by(&mut c, &lines),
         ["INCR a".into(), format!("({})", ["GET b"; 32].join("; "))]
     );
     c.complete(Seq(1), done(0));
     c.complete(Seq(2), Outcome::Unknown);
     assert_eq!(text(&mut c).matches("-CLUSTERDOWN").count(), 32);
-    assert_eq!(send_at_level(&mut c, &[]), ["GET b"; 68]);
+    assert_eq!(sent_by(&mut c, &[]), ["GET b"; 68]);
 }
 
 #[test]
@@ -252,7 +235,8 @@ fn closing_connection_waits_for_in_flight_operations() {
     assert!(c.is_finished());
 
     let mut c = connection();
-    send(&mut c, &["INCR a", "GET a"]);
+    send(&mut c, &["GET a"]);
+    assert!(send(&mut c, &["INCR a"]).is_empty(), "it waits for the read");
     c.end();
     c.complete(Seq(0), done(1));
     assert!(c.advance(&node()).is_empty());
@@ -346,9 +330,13 @@ fn watch_asks_the_store_unless_its_whole_transaction_follows() {
         &["MULTI now", "MULTI", "EXEC"],
     ] {
         let submissions = send(&mut connection(), &[&["WATCH a"], rest].concat());
-        let is_query = |it: &Submission| matches!(&it.work, Work::Operate(op) if op.is_read());
-        assert_eq!(submissions.len(), 1 + usize::from(rest[0] == "GET a"), "{rest:?}");
-        assert!(submissions.iter().all(is_query), "{rest:?}");
+        let [Submission { work: Work::Operate(op), .. }] = &submissions[..] else {
+            panic!("{submissions:?}")
+        };
+        // A read behind it shares its operation.
+        let ops = if let Op::Chain { ops, .. } = op { ops } else { std::slice::from_ref(op) };
+        assert_eq!(ops.len(), 1 + usize::from(rest[0] == "GET a"), "{rest:?}");
+        assert!(ops.iter().all(Op::is_read), "{rest:?}");
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_gateway::resp::client::AnswerDecoder;
+use quorate_gateway::AnswerDecoder;
 use quorate_kvserver::{Value, commands};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
 
 /// Decodes replies. The order of points is unspecified unless the request sorts them.
 fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
-    let mut decoder = AnswerDecoder::new();
+    let mut decoder = AnswerDecoder::default();
     decoder.buffer().extend_from_slice(bytes);
     let answer = |words: &Words| {
         let mut answer = decoder.decode().expect("answers").expect("one for each request");

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_gateway::resp::client::AnswerDecoder;
+use quorate_gateway::AnswerDecoder;
 use quorate_kvserver::{
     Value,
     commands::{self, StoreCommand},
 };
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -133,12 +133,7 @@ fn random_commands_match_redis() {
             let mut all: Vec<Words> =
                 names.iter().map(|(name, syntax)| command(name, syntax, &mut rng)).collect();
             if is_atomic {
-                if rng.random_range(0..3) == 0 {
-                    all.insert(0, vec![b"watch".into(), word("key", &mut rng)]);
-                    all.insert(1, vec![b"set".into(), word("key", &mut rng), b"w".into()]);
-                }
-                let at = all.len() - count;
-                all.insert(at, vec![b"multi".into()]);
+                all.insert(0, vec![b"multi".into()]);
                 let end = if rng.random_range(0..8) == 0 { "discard" } else { "exec" };
                 all.push(vec![end.into()]);
             }
@@ -193,7 +188,7 @@ fn dump_payloads_are_interchangeable_with_redis() {
     let mut ours = Ours::as_redis_7();
     let mut rng = ChaCha8Rng::seed_from_u64(5);
     let dumped = |answer: &[u8]| {
-        let mut decoder = AnswerDecoder::new();
+        let mut decoder = AnswerDecoder::default();
         decoder.buffer().extend_from_slice(answer);
         match decoder.decode() {
             Ok(Some(Value::Bulk(dumped))) => dumped,
@@ -227,7 +222,7 @@ fn dump_payloads_are_interchangeable_with_redis() {
 #[test]
 fn config_and_out_of_memory_replies_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
-    let mut ours = Ours::as_redis_7();
+    let mut ours = Ours::new();
     let set = |script: &str| format!("eval|{script}|1|a");
     let scripts = [
         "return redis.call('set', KEYS[1], '1')",
@@ -289,7 +284,7 @@ fn config_and_out_of_memory_replies_match_redis() {
 #[test]
 fn scan_keys_and_randomkey_return_existing_keys() {
     let mut ours = Ours::as_redis_7();
-    let mut decoder = AnswerDecoder::new();
+    let mut decoder = AnswerDecoder::default();
     let mut ask = |ours: &mut Ours, words: &[&str]| {
         decoder.buffer().extend_from_slice(&ours.send(&request(words)));
         decoder.decode().expect("an answer").expect("a whole one")

@@ -1,7 +1,7 @@
 //! Compares scripts with Redis, byte for byte. Redis runs the reference Lua implementation.
 
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::common::{

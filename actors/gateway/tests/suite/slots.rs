@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::common::{Server, groups, member, sharded, status};
-use quorate_gateway::resp::{Value, client::AnswerDecoder};
+use quorate_gateway::{AnswerDecoder, resp::Value};
 use quorate_gateway::{ClusterStatus, GroupSummary, NodeInfo, SlotRange};
 use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::{Configuration, ShardId};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 const SLOTS: u16 = 16_384;
@@ -252,7 +252,7 @@ fn slot_map_always_covers_all_slots() {
 }
 
 fn decoded(server: &mut Server, words: &[&str]) -> Value {
-    let mut decoder = AnswerDecoder::new();
+    let mut decoder = AnswerDecoder::default();
     decoder.buffer().extend_from_slice(&server.send(&crate::common::request(words)));
     decoder.decode().expect("well formed").expect("whole")
 }

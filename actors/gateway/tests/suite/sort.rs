@@ -1,7 +1,7 @@
 //! Compares SORT with random options against Redis. See `redis.rs`.
 
 use quorate_kvserver::commands;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_gateway::resp::client::AnswerDecoder;
+use quorate_gateway::AnswerDecoder;
 use quorate_kvserver::{Value, commands};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 };
 
 fn answers(bytes: &[u8], count: usize) -> Vec<Value> {
-    let mut decoder = AnswerDecoder::new();
+    let mut decoder = AnswerDecoder::default();
     decoder.buffer().extend_from_slice(bytes);
     let mut answer =
         || settled_stream(decoder.decode().expect("answers").expect("one for each request"));

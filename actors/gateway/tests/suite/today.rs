@@ -135,11 +135,9 @@ fn store_can_refuse_cluster_like_a_standalone_redis() {
 }
 
 #[test]
-fn version_is_that_of_the_feature_level() {
-    for (mut ours, version) in [(Ours::as_redis_7(), "7.2.4"), (Ours::new(), "8.8.0")] {
-        let Value::Array(hello) = ask(&mut ours, "hello") else { panic!("no list") };
-        assert_eq!(hello[3], Value::bulk(version));
-    }
+fn hello_names_the_version_of_redis() {
+    let Value::Array(hello) = ask(&mut Ours::new(), "hello") else { panic!("no list") };
+    assert_eq!(hello[3], Value::bulk("8.8.0"));
 }
 
 #[test]

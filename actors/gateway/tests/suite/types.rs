@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate_gateway::resp::client::AnswerDecoder;
+use quorate_gateway::AnswerDecoder;
 use quorate_kvserver::{
     Value,
     commands::{self, StoreCommand, dump},
 };
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -87,7 +87,7 @@ pub(crate) fn asking(command: &StoreCommand, key: &str, rng: &mut ChaCha8Rng) ->
 }
 
 pub(crate) fn answers(bytes: &[u8]) -> Vec<Value> {
-    let mut decoder = AnswerDecoder::new();
+    let mut decoder = AnswerDecoder::default();
     decoder.buffer().extend_from_slice(bytes);
     std::iter::from_fn(|| decoder.decode().expect("answers")).collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_clerk::Outcome;
 use quorate_kvserver::{Reply, Value, commands};
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -302,7 +302,7 @@ fn random_acl_rules_allow_the_same_requests_as_redis() {
     for seed in 0..300 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let count = rng.random_range(1..7);
-        let rules: Vec<&str> = RULES.choose_multiple(&mut rng, count).copied().collect();
+        let rules: Vec<&str> = RULES.sample(&mut rng, count).copied().collect();
         let mut both = |words: &[&str]| {
             let asked = request(words);
             let (answer, theirs) = (ours.send(&asked), redis.send(&asked, 1));
@@ -315,7 +315,7 @@ fn random_acl_rules_allow_the_same_requests_as_redis() {
             answer
         };
         both(&[&["acl", "setuser", "x", "reset"], &rules[..]].concat());
-        for asked in REQUESTS.choose_multiple(&mut rng, 12) {
+        for asked in REQUESTS.sample(&mut rng, 12) {
             let words: Vec<&str> = asked.split(' ').collect();
             let answer = both(&[&["acl", "dryrun", "x"], &words[..]].concat());
             allowed += usize::from(answer == b"+OK\r\n");

@@ -1,10 +1,7 @@
 //! Blocked clients, with key type changes and CLIENT UNBLOCK.
 
 use quorate_kvserver::Op;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
+use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use crate::{
     actor::{OVERTAKING, Scene, scene},
@@ -23,13 +20,6 @@ impl Scene {
         let words: Vec<&str> = line.split(' ').collect();
         self.stream.write_all(&request(&words)).await.unwrap();
     }
-
-    /// Returns the result of one socket read.
-    async fn complete_call(&mut self) -> String {
-        let mut bytes = vec![0; 4096];
-        let length = self.stream.read(&mut bytes).await.unwrap();
-        String::from_utf8(bytes[..length].to_vec()).unwrap()
-    }
 }
 
 /// Waits until `count` clients are blocked.
@@ -40,6 +30,16 @@ async fn wait_for(scene: &mut Scene, count: u32) {
         }
     }
     panic!("{count} clients should be blocked");
+}
+
+/// Waits until `CLIENT LIST` shows a command.
+async fn wait_for_command(scene: &mut Scene, field: &str) {
+    for _ in 0..10_000 {
+        if scene.command("CLIENT LIST").await.contains(field) {
+            return;
+        }
+    }
+    panic!("no {field} in {}", scene.command("CLIENT LIST").await);
 }
 
 #[test]
@@ -55,16 +55,16 @@ fn blocked_client_keeps_waiting_when_its_key_changes_type() {
             &["SET {t}a x", "XADD {t}b 1-1 a b"],
             "*1\r\n*2\r\n$4\r\n{t}b\r\n*1\r\n*2\r\n$3\r\n1-1\r\n*2\r\n$1\r\na\r\n$1\r\nb\r\n",
         ),
-        ("BLPOP {t}a {t}b 0", &["SET {t}a x", "RPUSH {t}b e"], "*2\r\n$4\r\n{t}b\r\n$1\r\ne\r\n"),
         (
-            "BLMPOP 0 2 {t}a {t}b LEFT COUNT 2",
-            &["SET {t}a x", "RPUSH {t}b e f g"],
-            "*2\r\n$4\r\n{t}b\r\n*2\r\n$1\r\ne\r\n$1\r\nf\r\n",
+            "BLPOP {t}a {t}b 0",
+            &["SET {t}a x", "DEL {t}a", "RPUSH {t}b e"],
+            "*2\r\n$4\r\n{t}b\r\n$1\r\ne\r\n",
         ),
+        // Redis 8 runs the whole command again once a key has something.
         (
             "BZPOPMIN {t}a {t}b 0",
             &["RPUSH {t}a x", "ZADD {t}b 1 e"],
-            "*3\r\n$4\r\n{t}b\r\n$1\r\ne\r\n$1\r\n1\r\n",
+            "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n",
         ),
     ] {
         scene(&[(1, 1)], async |mut scene| {
@@ -74,32 +74,26 @@ fn blocked_client_keeps_waiting_when_its_key_changes_type() {
             for step in steps {
                 scene.command(step).await;
             }
-            assert_eq!(waiting.complete_call().await, told, "{waits}");
+            assert_eq!(waiting.heard().await, told, "{waits}");
         });
     }
 }
 
 #[test]
 fn blocked_client_keeps_waiting_when_its_key_changes_type_just_before_its_retry() {
-    for (waits, serves) in [
-        ("BLPOP q 0", "RPUSH q"),
-        ("BLMOVE q {q}to LEFT LEFT 0", "RPUSH q"),
-        ("BZPOPMIN q 0", "ZADD q 1"),
-        ("XREAD BLOCK 0 STREAMS q $", "XADD q 1-1 field"),
-    ] {
-        scene(&[(1, 1)], async |mut scene| {
-            let mut waiting = connected(&scene).await;
-            waiting.send(waits).await;
-            wait_for(&mut scene, 1).await;
-            OVERTAKING.set(Some(Op::command(["set", "q", "text"])));
-            scene.command(&format!("{serves} first")).await;
-            while scene.command("TYPE q").await != "+string\r\n" {}
-            scene.command("DEL q").await;
-            scene.command(&format!("{serves} second")).await;
-            let reply = waiting.complete_call().await;
-            assert!(reply.contains("second"), "{waits}: {reply}");
-        });
-    }
+    scene(&[(1, 1)], async |mut scene| {
+        let mut waiting = connected(&scene).await;
+        // No group queues a command that consumes nothing.
+        waiting.send("XREAD BLOCK 0 STREAMS q $").await;
+        wait_for(&mut scene, 1).await;
+        OVERTAKING.set(Some(Op::command(["set", "q", "text"])));
+        scene.command("XADD q 1-1 field first").await;
+        while scene.command("TYPE q").await != "+string\r\n" {}
+        scene.command("DEL q").await;
+        scene.command("XADD q 1-1 field second").await;
+        let reply = waiting.heard().await;
+        assert!(reply.contains("second"), "{reply}");
+    });
 }
 
 #[test]
@@ -110,7 +104,7 @@ fn blocked_move_fails_when_its_destination_has_another_type() {
         wait_for(&mut scene, 1).await;
         scene.command("SET {q}to text").await;
         scene.command("RPUSH q e").await;
-        assert!(waiting.complete_call().await.starts_with("-WRONGTYPE"));
+        assert!(waiting.heard().await.starts_with("-WRONGTYPE"));
         assert_eq!(scene.command("LLEN q").await, ":1\r\n");
     });
 }
@@ -128,10 +122,10 @@ fn blocking_command_still_blocks_when_it_follows_others_in_a_pipeline() {
                 let mut waiting = connected(&scene).await;
                 let pipeline = bytes(&[first, blocking].map(split));
                 waiting.stream.write_all(&pipeline).await.unwrap();
-                assert_eq!(waiting.complete_call().await, reply, "{first}, {blocking}");
+                assert_eq!(waiting.heard().await, reply, "{first}, {blocking}");
                 wait_for(&mut scene, 1).await;
                 scene.command(serving).await;
-                assert_eq!(waiting.complete_call().await, served, "{first}, {blocking}");
+                assert_eq!(waiting.heard().await, served, "{first}, {blocking}");
             });
         }
     }
@@ -145,13 +139,15 @@ fn client_unblock_ends_a_command_that_is_about_to_block() {
         let id = id.trim_matches([':', '\r', '\n']);
         waiting.send("BLPOP late 0").await;
         // The mock clerk holds this command until the next one arrives.
-        while !scene.command("CLIENT LIST").await.contains("cmd=blpop") {}
+        wait_for_command(&mut scene, "cmd=blpop").await;
         other.send(&format!("CLIENT UNBLOCK {id} ERROR")).await;
-        while !scene.command("CLIENT LIST").await.contains("cmd=client|unblock") {}
+        wait_for_command(&mut scene, "cmd=client|unblock").await;
+        scene.command("GET x").await;
+        // It holds the command's request to leave its queue too.
         scene.command("GET x").await;
         let told = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
-        assert_eq!(waiting.complete_call().await, told);
-        assert_eq!(other.complete_call().await, ":1\r\n");
+        assert_eq!(waiting.heard().await, told);
+        assert_eq!(other.heard().await, ":1\r\n");
     });
 }
 

@@ -1,4 +1,4 @@
-//! Messages that have gained fields, which older versions must not see unless they are in use.
+//! Records whose last fields are written only while they are in use.
 
 /// Implements `Serialize`. Fields are encoded by position, so it writes them up to the last one whose condition holds.
 macro_rules! serialize_used {

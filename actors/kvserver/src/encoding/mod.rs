@@ -1,15 +1,13 @@
 //! The encodings of operations in logs and on links.
 //!
-//! A command is encoded by number from feature level 2 on, and by name below it. The commands of
-//! release `01e41cb` keep that release's encoding below level 2 and on links ([`level_0`]). Every
-//! encoding stays readable forever.
+//! A command is encoded by its number. Every earlier encoding stays readable. The encoding has no place for an attachment, a
+//! swap of databases, a bundle or a chain, so this module folds those into what it has, and unfolds them.
 
 mod fields;
-mod level_0;
-mod level_0_replies;
+mod marks;
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
+use quorate_protocol::{decode, encode};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, SeqAccess, Visitor},
@@ -17,33 +15,45 @@ use serde::{
 };
 
 pub(crate) use self::fields::serialize_used;
-use self::level_0::{Condition, old};
-pub(crate) use self::level_0_replies::reply;
-pub use self::level_0_replies::translated;
 use crate::{
-    Database, Form, Key, Need, Op, RedisCall, Row, Version, Watched,
-    commands::{self, StoreCommand},
+    Attachment, Database, Form, Key, Need, Op, RedisCall, Row, Version, Watched, commands,
+    legacy::operations::{Condition, old},
 };
 
-/// The feature level that a group must have for a call.
-pub(crate) fn feature_level(call: &RedisCall) -> FeatureLevel {
-    match level_0::level(call) {
-        Some(level) if call.form != Form::Named => level,
-        _ => call.command().map_or(StoreCommand::FIRST, |command| command.level),
+/// The words that stand for [`RedisCall::renumber`], before its two databases.
+const RENUMBER: [&str; 3] = ["config", "set", "swapdb"];
+
+/// Returns the user of a call. Its attachment follows a zero byte, which no name has.
+fn user_field(call: &RedisCall) -> Bytes {
+    match &call.attachment {
+        Some(attachment) => [&call.user[..], &[0], &encode(attachment)].concat().into(),
+        None => call.user.clone(),
     }
 }
 
-/// Selects a call's log encoding for a group at `level`.
-pub(crate) fn enter_log(call: &mut RedisCall, level: FeatureLevel) {
-    if level < FeatureLevel::CONNECTIONS {
-        quorate_redis::internal::Attachment::remove(call);
+/// Completes a call whose user and arguments are as they were encoded.
+fn unfolded(mut call: RedisCall) -> RedisCall {
+    if let Some(end) = call.user.iter().position(|byte| *byte == 0) {
+        call.attachment = decode::<Attachment>(&call.user[end + 1..]).ok().map(Into::into);
+        call.user.truncate(end);
     }
-    match (call.form, level >= RedisCall::NUMBERED) {
-        (Form::Old, false) => call.unix_us = 0,
-        (Form::Old, true) | (_, false) => {}
-        (_, true) if call.whole().is_some() => call.form = Form::Numbered,
-        (_, true) => {}
+    if let [name, _, third, one, other] = &call.args[..]
+        && third == RENUMBER[2]
+        && name == RENUMBER[0]
+    {
+        let RedisCall { args, row, .. } = RedisCall::renumber(one.clone(), other.clone());
+        (call.args, call.row) = (args, row);
     }
+    call
+}
+
+/// Returns the call that stands for a [`RedisCall::renumber`].
+fn folded(call: &RedisCall) -> Option<RedisCall> {
+    call.is_renumber().then(|| {
+        let words = RENUMBER.into_iter().map(Bytes::from);
+        let args = Vec::from_iter(words.chain(call.args[1..].iter().cloned()));
+        RedisCall { row: Row::of(&args), args, ..call.clone() }
+    })
 }
 
 /// All serialized forms of an operation.
@@ -66,7 +76,7 @@ pub(crate) enum Written {
     Redis(Named),
     Once { client_id: u64, serial: u64, op: Box<Op> },
     Do(Numbered),
-    // A legacy operation with the Unix time of the node that proposed it. Requires feature level 2.
+    // A legacy operation with the Unix time of the node that proposed it.
     At(u64, Box<Written>),
     Fetch(Named, Need),
 }
@@ -125,10 +135,9 @@ impl Serialize for Numbered {
 
 impl Serialize for ByNumber<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let ByNumber(
-            call @ RedisCall { args, is_read, database, unix_us, slots, user, .. },
-            chosen,
-        ) = self;
+        let ByNumber(call @ RedisCall { args, is_read, database, unix_us, slots, .. }, chosen) =
+            self;
+        let user = user_field(call);
         let is_usual =
             !is_read && *database == Database::FIRST && slots.is_empty() && user.is_empty();
         let rare = (!is_usual).then_some((is_read, database, slots, user));
@@ -174,8 +183,18 @@ impl<'de> Deserialize<'de> for Numbered {
                     args.push(arg);
                 }
                 let (form, row) = (Form::Numbered, command.into());
-                let call = RedisCall { args, is_read, database, unix_us, slots, user, form, row };
-                Ok(Numbered(call))
+                let call = RedisCall {
+                    args,
+                    is_read,
+                    database,
+                    unix_us,
+                    slots,
+                    user,
+                    attachment: None,
+                    form,
+                    row,
+                };
+                Ok(Numbered(unfolded(call)))
             }
         }
         deserializer.deserialize_seq(Parts)
@@ -185,7 +204,10 @@ impl<'de> Deserialize<'de> for Numbered {
 impl Serialize for Op {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Op::Redis(call) if call.form == Form::Numbered => {
+            Op::Redis(call) if let Some(call) = folded(call) => {
+                Op::Redis(call).serialize(serializer)
+            }
+            Op::Redis(call) if call.form == Form::Numbered && call.whole().is_some() => {
                 serializer.serialize_newtype_variant("Op", 0, "Do", &ByNumber(call, None))
             }
             Op::Redis(call) if call.form == Form::Old && call.unix_us > 0 => {
@@ -196,11 +218,12 @@ impl Serialize for Op {
                 old(call).unwrap_or_else(|| Written::Redis(call.into())).serialize(serializer)
             }
             Op::Fetch { call, need } => Written::Fetch(call.into(), *need).serialize(serializer),
-            Op::Atomic { conditions, ops } => {
-                let mut parts = serializer.serialize_struct_variant("Op", 0, "Atomic", 2)?;
-                parts.serialize_field("conditions", conditions)?;
-                parts.serialize_field("ops", ops)?;
-                parts.end()
+            Op::Atomic { conditions, ops } => atomic(conditions, ops, serializer),
+            Op::Bundle { conditions, ops } => {
+                atomic(conditions, &marks::of_bundle(ops), serializer)
+            }
+            Op::Chain { ops, transactions } => {
+                atomic(&[], &marks::of_chain(ops, transactions), serializer)
             }
             Op::Once { client_id, serial, op } => {
                 let mut parts = serializer.serialize_struct_variant("Op", 0, "Once", 3)?;
@@ -213,16 +236,40 @@ impl Serialize for Op {
     }
 }
 
+fn atomic<S: Serializer>(
+    conditions: &[Watched],
+    ops: &[impl Serialize],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let mut parts = serializer.serialize_struct_variant("Op", 0, "Atomic", 2)?;
+    parts.serialize_field("conditions", conditions)?;
+    parts.serialize_field("ops", ops)?;
+    parts.end()
+}
+
+impl From<Written> for Op {
+    fn from(written: Written) -> Op {
+        match written {
+            Written::Do(Numbered(call)) => Op::Redis(call),
+            Written::Redis(named) => Op::Redis(named.into()),
+            Written::Atomic { conditions, ops } => marks::read(conditions, ops),
+            Written::Fetch(named, need) => Op::Fetch { call: named.into(), need },
+            Written::Once { client_id, serial, op } => Op::Once { client_id, serial, op },
+            old => crate::legacy::operations::read(old),
+        }
+    }
+}
+
 impl From<&RedisCall> for Named {
     fn from(call: &RedisCall) -> Named {
-        let RedisCall { args, is_read, database, unix_us, slots, user, .. } = call.clone();
-        Named { args, is_read, database, unix_us, slots, user }
+        let RedisCall { args, is_read, database, unix_us, slots, .. } = call.clone();
+        Named { args, is_read, database, unix_us, slots, user: user_field(call) }
     }
 }
 
 impl From<Named> for RedisCall {
     fn from(Named { args, is_read, database, unix_us, slots, user }: Named) -> RedisCall {
-        let (form, row) = (Form::Named, Row::of(&args));
-        RedisCall { args, is_read, database, unix_us, slots, user, form, row }
+        let (attachment, form, row) = (None, Form::Named, Row::of(&args));
+        unfolded(RedisCall { args, is_read, database, unix_us, slots, user, attachment, form, row })
     }
 }

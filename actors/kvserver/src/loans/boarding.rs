@@ -159,11 +159,11 @@ mod tests {
         boarding.hold('a', 1);
         assert!(report(&mut boarding, 1, 1));
         assert!(!report(&mut boarding, 1, 1), "a repetition is not held");
-        assert_eq!(boarding.take(), []);
+        assert!(boarding.take().is_empty());
         assert!(report(&mut boarding, 2, 2));
         assert_eq!(boarding.take(), ['a']);
         boarding.hold('b', 1);
-        assert_eq!(boarding.take(), []);
+        assert!(boarding.take().is_empty());
         boarding.on_applied();
         assert_eq!(boarding.take(), ['b']);
     }
@@ -220,7 +220,7 @@ mod tests {
         let mut boarding = Boarding::new();
         dispatch(&mut boarding, 1, 1);
         boarding.hold('a', 1);
-        assert_eq!(boarding.take(), []);
+        assert!(boarding.take().is_empty());
         boarding.give_up(Duration::ZERO);
         assert_eq!(boarding.take(), ['a']);
         dispatch(&mut boarding, 1, 2);
@@ -229,6 +229,6 @@ mod tests {
         report(&mut boarding, 1, 2);
         dispatch(&mut boarding, 1, 3);
         boarding.hold('c', 1);
-        assert_eq!(boarding.take(), []);
+        assert!(boarding.take().is_empty());
     }
 }

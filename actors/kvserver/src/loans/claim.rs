@@ -19,7 +19,7 @@ pub(crate) enum Job {
     /// Each group captures its state for the backup with this id.
     #[serde(rename = "Cut")]
     ConsistentSnapshot(u64),
-    /// Each group adopts these families. Requires feature level 5.
+    /// Each group adopts these families.
     Regroup(Arc<Families>),
 }
 
@@ -84,25 +84,25 @@ pub(super) struct Claim {
     pub(super) span: Span,
     /// The Unix time of the request. The lender checks deadlines against it.
     pub(super) unix_us: u64,
-    /// Whether it also locks the users, functions and settings. Requires feature level 5.
+    /// Whether it also locks the users, functions and settings.
     #[serde(default)]
     pub(super) has_shared_state: bool,
-    /// The commands that the lender tries on keys that it does not copy. Requires feature level 5.
+    /// The commands that the lender tries on keys that it does not copy.
     #[serde(default)]
     pub(super) calls: RemoteCalls,
     /// The epoch of the coordinator's families. One above 0 requires feature level 5.
     #[serde(default)]
     pub(super) epoch: u64,
-    /// The configuration at which the lender must rest while it holds the loan. Requires feature level 5.
+    /// The configuration at which the lender must rest while it holds the loan.
     #[serde(default)]
     pub(super) pinned: Option<u64>,
     /// Beyond this size, the lender tells only the size of its copies. One above 0 requires feature level 6.
     #[serde(default)]
     pub(super) grant_bytes_max: u64,
-    /// What the lenders list instead of all keys. Requires feature level 7.
+    /// What the lenders list instead of all keys.
     #[serde(default)]
     pub(super) stretches: Option<Stretches>,
-    /// Whether it is for one search, so that other searches can ignore its lock. Requires feature level 10.
+    /// Whether it is for one search, so that other searches can ignore its lock.
     #[serde(default)]
     pub(super) only_searches: bool,
 }
@@ -135,11 +135,6 @@ impl Claim {
     /// Whether a lender with these families may see the keys in other hash slots than the coordinator.
     pub(super) fn differs_from(&self, families: &Families) -> bool {
         self.epoch != families.epoch() && (self.span != Span::Store || !self.keys.is_empty())
-    }
-
-    /// Whether only a group at feature level 5 can read it.
-    pub(super) fn needs_level_5(&self) -> bool {
-        self.has_shared_state || !self.calls.is_empty() || self.epoch > 0 || self.pinned.is_some()
     }
 
     /// The hash slots to lock.

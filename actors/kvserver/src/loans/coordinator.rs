@@ -9,8 +9,7 @@ use std::{
 };
 
 use quorate_protocol::{
-    FeatureLevel, GroupId,
-    internal::{Flaw, has_flaw},
+    GroupId,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_rsm::{Caller, Scopes};
@@ -56,7 +55,7 @@ pub(super) struct Coordinator {
     by_session: BTreeMap<(u16, u64), u64>,
     /// By lender and number.
     loans: BTreeMap<GroupId, BTreeMap<u64, Unsettled>>,
-    /// The operations that have reserved bytes. Requires feature level 5.
+    /// The operations that have reserved bytes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     large: BTreeSet<u64>,
     /// Operations whose predecessors have just ended, or whose turn has come. It is empty between entries.
@@ -492,8 +491,8 @@ impl Coordinator {
     ) -> Option<Reply> {
         // SEQUENCER-6. A copy of the command may have run in a batch while this one has waited.
         if let Some(id) = session_of(&operation.job)
-            && turn.store.level() >= FeatureLevel::SEQUENCER
-            && !has_flaw(Flaw::SessionCheckedEarly)
+            && turn.store.rules().has_batches()
+            && !is_planted(Bug::SessionCheckedEarly)
             && let Some(reply) = once::former_reply(turn.scopes, operation.caller.scope, id)
         {
             return Some(reply);
@@ -543,7 +542,7 @@ impl Coordinator {
             let mut part = parts.remove(&Some(group)).unwrap_or_default();
             part.add_flushes(changes, || operation.slots_at(group, turn.table));
             let job = job.filter(|_| group != operation.executor).and_then(|job| {
-                match turn.store.level() >= FeatureLevel::ONE_STORE {
+                match turn.store.rules().is_one_store() {
                     true => job.within(operation.slots_at(group, turn.table)),
                     false => Some(job.clone()),
                 }
@@ -587,7 +586,7 @@ impl Coordinator {
         }
         // A later write may name any other transaction as its predecessor.
         let is_read = |op: &Op| op.is_read() || has_anchor(op) && op.calls().all(|it| it.is_read);
-        match turn.store.level() >= FeatureLevel::SEQUENCER && job.op().is_some_and(is_read) {
+        match turn.store.rules().has_batches() && job.op().is_some_and(is_read) {
             true => turn.complete_read(caller, reply),
             false => turn.complete(caller, job.op(), reply),
         }

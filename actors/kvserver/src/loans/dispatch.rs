@@ -1,4 +1,4 @@
-//! The two messages between a sequencer and a group. Both require feature level 8.
+//! The two messages between a sequencer and a group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +36,7 @@ pub(super) struct Reservation {
     pub(super) read: Arc<Places>,
     /// The epoch of the sequencer's families.
     pub(super) epoch: u64,
-    /// Those of the commands whose sessions are in this group, in the batch's order. Requires feature level 13.
+    /// Those of the commands whose sessions are in this group, in the batch's order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) serials: Vec<Serial>,
 }

@@ -7,11 +7,11 @@ use std::{
 };
 
 use quorate_protocol::{
-    FeatureLevel, GroupId,
+    GroupId,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_redis::{Borrowed, Copier, Frozen, Listed};
-use quorate_rsm::internal::REPLY_BYTES_MAX;
+use quorate_rsm::REPLY_BYTES_MAX;
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -84,7 +84,7 @@ pub(super) struct Lender {
     loans: BTreeMap<LoanId, Loan>,
     locks: Locks<LoanId>,
     settled: BTreeMap<GroupId, Settled>,
-    /// The attempts that wait until their coordinators have taken long replies (LOANS-10). Requires feature level 6.
+    /// The attempts that wait until their coordinators have taken long replies (LOANS-10).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     put_off: Vec<(LoanId, u32, Arc<Order>)>,
 }
@@ -305,7 +305,7 @@ impl Lender {
     ) {
         let is_new = self.loans.get(&id).is_some_and(|loan| matches!(loan.state, State::Held(..)));
         if is_new
-            && turn.store.level() >= FeatureLevel::REPLY_BUDGET
+            && turn.store.rules().bounds_replies()
             && order.job.op().is_some_and(may_have_long_reply)
             && self.awaits_receipt(id.0, turn)
         {
@@ -558,7 +558,7 @@ fn run_on_own_keys(job: &Job, turn: &mut Turn<'_>) -> Reply {
     let slots = turn.table.served().map(|shard| shard.slots(turn.table.shards()).into_inner());
     // Skip shards that arrived after the loan. Their former group has already run the command.
     let is_lent = |(slot, _): &(u16, u16)| {
-        turn.store.level() < FeatureLevel::ONE_STORE
+        !turn.store.rules().is_one_store()
             || call.is_some_and(|call| {
                 call.slots.iter().any(|(first, last)| (first..=last).contains(&slot))
             })

@@ -39,7 +39,7 @@ pub(super) struct Locks<O> {
     queues: BTreeSet<(u16, Key, Ticket)>,
     /// The requests for ranges. They are rare, so they are searched one by one.
     ranges: BTreeMap<Ticket, Slots>,
-    /// So are those for places, of which each sequencer has one at most. Requires feature level 8.
+    /// So are those for places, of which each sequencer has one at most.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     places: BTreeMap<Ticket, Arc<Places>>,
 }

@@ -71,11 +71,11 @@ pub(super) enum Step {
 }
 
 fn first_level() -> FeatureLevel {
-    Op::LOANS
+    super::LOANS
 }
 
 fn is_first_level(level: &FeatureLevel) -> bool {
-    *level == Op::LOANS
+    *level == super::LOANS
 }
 
 /// The data that a lender sends when it grants a loan.
@@ -114,7 +114,6 @@ pub(super) struct Order {
 
 /// The result of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "released programs build the variants")]
 pub(super) enum Execution {
     /// The operation is committed.
     Done {
@@ -137,7 +136,6 @@ pub(super) struct Needs {
     pub(super) is_about_all: bool,
     #[serde(default)]
     pub(super) calls: RemoteCalls,
-    /// Requires feature level 7.
     #[serde(default)]
     pub(super) stretches: Option<Stretches>,
 }
@@ -262,89 +260,6 @@ impl LoanMessage {
                 }
             }
             _ => {}
-        }
-    }
-
-    /// The feature level that its receiver must have.
-    pub(crate) fn feature_level(&self) -> FeatureLevel {
-        if self.needs_level_10() {
-            return FeatureLevel::DOCUMENTS;
-        }
-        if self.needs_level_7() {
-            return FeatureLevel::LOW_COSTS;
-        }
-        let is_new = match &self.0 {
-            Step::Hello { level, .. } => return Op::LOANS.max(*level),
-            Step::Dispatch(_) | Step::Report(_) | Step::Stalled { .. } | Step::Stuck { .. } => {
-                return FeatureLevel::SEQUENCER;
-            }
-            Step::Lend { claim, .. } if claim.grant_bytes_max > 0 => {
-                return FeatureLevel::REPLY_BUDGET;
-            }
-            Step::Lent { grant, .. } if grant.withheld_bytes > 0 => {
-                return FeatureLevel::REPLY_BUDGET;
-            }
-            Step::Lend { claim, .. } => claim.needs_level_5(),
-            Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.need_level_5()),
-            Step::Execute { order, .. } => order.copies.iter().any(|copies| copies.need_level_5()),
-            Step::Executed { result, .. } => match &**result {
-                Execution::Done { changes, shared, .. } => {
-                    shared.is_some() || changes.need_level_5()
-                }
-                Execution::Incomplete(needs) => {
-                    !needs.calls.is_empty() || needs.keys.values().any(|need| *need == Need::Small)
-                }
-                Execution::TooLarge => false,
-            },
-            Step::Return { effect, .. } => effect.shared.is_some() || effect.changes.need_level_5(),
-            _ => false,
-        };
-        if is_new { FeatureLevel::ONE_STORE } else { Op::LOANS }
-    }
-
-    fn needs_level_10(&self) -> bool {
-        let is_new = |changes: &Copies, shared: &Option<SharedState>| {
-            changes.need_level_10()
-                || shared.as_ref().is_some_and(|it| it.users.index_commands().next().is_some())
-        };
-        let is_new_job =
-            |job: &Job| job.op().is_some_and(|op| op.feature_level() >= FeatureLevel::DOCUMENTS);
-        let asks = |stretches: &Option<Stretches>, calls: &RemoteCalls| {
-            calls.need_level_10() || stretches.as_ref().is_some_and(Stretches::need_level_10)
-        };
-        match &self.0 {
-            Step::Lend { claim, .. } => claim.only_searches || asks(&claim.stretches, &claim.calls),
-            Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.need_level_10()),
-            Step::Execute { order, .. } => {
-                is_new_job(&order.job) || order.copies.iter().any(|it| it.need_level_10())
-            }
-            Step::Executed { result, .. } => match &**result {
-                Execution::Done { changes, shared, .. } => is_new(changes, shared),
-                Execution::Incomplete(needs) => asks(&needs.stretches, &needs.calls),
-                Execution::TooLarge => false,
-            },
-            Step::Return { effect, .. } => {
-                is_new(&effect.changes, &effect.shared)
-                    || effect.job.as_ref().is_some_and(is_new_job)
-            }
-            _ => false,
-        }
-    }
-
-    fn needs_level_7(&self) -> bool {
-        let is_new = |changes: &Copies, shared: &Option<SharedState>| {
-            changes.need_level_7()
-                || shared.as_ref().is_some_and(|state| state.users.need_level_7())
-        };
-        match &self.0 {
-            Step::Lend { claim, .. } => claim.stretches.is_some(),
-            Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.need_level_7()),
-            Step::Execute { order, .. } => order.copies.iter().any(|copies| copies.need_level_7()),
-            Step::Executed { result, .. } => {
-                matches!(&**result, Execution::Done { changes, shared, .. } if is_new(changes, shared))
-            }
-            Step::Return { effect, .. } => is_new(&effect.changes, &effect.shared),
-            _ => false,
         }
     }
 

@@ -111,14 +111,17 @@ use crate::{
     Key, Op, Reply, Store, divisible, shards::table::Table, store::Attempt, waiters::Waiters,
 };
 
-/// The feature levels that take effect only once all groups have reached them.
-const COMMON_LEVELS: [FeatureLevel; 4] =
-    [Op::LOANS, FeatureLevel::ONE_STORE, FeatureLevel::LOW_COSTS, FeatureLevel::SEQUENCER];
+/// The levels that bring loans, the shared state, numbered databases and batches. Each takes effect once all groups have told
+/// each other that they have reached it.
+const COMMON_LEVELS: [FeatureLevel; 4] = [LOANS, FeatureLevel(5), NUMBERING, BATCHES];
+pub(super) const LOANS: FeatureLevel = FeatureLevel(3);
+const NUMBERING: FeatureLevel = FeatureLevel(7);
+const BATCHES: FeatureLevel = FeatureLevel(8);
 
 /// The replicated state of a group's loans.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Loans {
-    /// Whether all groups have reached the feature level [`Op::LOANS`]. It never turns false: a
+    /// Whether all groups have reached the level of loans. It never turns false: a
     /// group that joins later reaches the level within seconds.
     is_enabled: bool,
     /// The groups that are known to have the level. It is cleared once all groups have it.
@@ -143,7 +146,7 @@ struct Batches {
     support: Support,
     sequencer: Sequencer,
     participant: Participant,
-    /// They are served whenever a lock ends. Requires feature level 9.
+    /// They are served whenever a lock ends.
     #[serde(default, skip_serializing_if = "Waiters::is_unused")]
     waiters: Waiters,
 }
@@ -170,7 +173,7 @@ impl Loans {
         self.is_enabled
     }
 
-    /// Whether all groups have reached the feature level [`FeatureLevel::ONE_STORE`].
+    /// Whether all groups share their users, functions and settings.
     pub(crate) fn is_one_store(&self) -> bool {
         self.sharing.is_enabled
     }
@@ -251,22 +254,18 @@ impl Loans {
     fn support_mut(&mut self, level: FeatureLevel) -> (&mut bool, &mut BTreeSet<GroupId>) {
         let Sharing { is_enabled, able, low_costs, .. } = &mut self.sharing;
         match level {
-            Op::LOANS => (&mut self.is_enabled, &mut self.able),
-            FeatureLevel::LOW_COSTS => (&mut low_costs.is_common, &mut low_costs.able),
-            FeatureLevel::SEQUENCER => {
-                (&mut self.batches.support.is_common, &mut self.batches.support.able)
-            }
+            LOANS => (&mut self.is_enabled, &mut self.able),
+            NUMBERING => (&mut low_costs.is_common, &mut low_costs.able),
+            BATCHES => (&mut self.batches.support.is_common, &mut self.batches.support.able),
             _ => (is_enabled, able),
         }
     }
 
     fn hellos(&self, level: FeatureLevel, store: &Store, table: &Table) -> Option<Vec<Envelope>> {
         let (is_enabled, able) = match level {
-            Op::LOANS => (self.is_enabled, &self.able),
-            FeatureLevel::LOW_COSTS => {
-                (self.sharing.low_costs.is_common, &self.sharing.low_costs.able)
-            }
-            FeatureLevel::SEQUENCER => (self.batches.support.is_common, &self.batches.support.able),
+            LOANS => (self.is_enabled, &self.able),
+            NUMBERING => (self.sharing.low_costs.is_common, &self.sharing.low_costs.able),
+            BATCHES => (self.batches.support.is_common, &self.batches.support.able),
             _ => (self.sharing.is_enabled, &self.sharing.able),
         };
         let may_enable = !is_enabled && store.level() >= level && table.owners().next().is_some();

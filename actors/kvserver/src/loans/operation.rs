@@ -1,6 +1,6 @@
 //! One deferred operation at its coordinator: which group lends which keys, and which one executes it.
 
-mod level_5;
+mod legacy;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,7 +49,7 @@ pub(super) struct Operation {
     routes: BTreeMap<ShardId, Peer>,
     /// Groups that may serve shards although the configuration gives them none.
     others: BTreeMap<GroupId, Peer>,
-    /// The bytes that it is expected to move, if it needs a turn. Requires feature level 5.
+    /// The bytes that it is expected to move, if it needs a turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) reserved_bytes: Option<usize>,
 }
@@ -63,7 +63,7 @@ pub(super) enum Phase {
     Paused,
     /// The executor may have committed the operation, so it cannot be aborted.
     Executing(Arc<Order>),
-    /// Other operations move too much at the moment. This one holds no keys. Requires feature level 5.
+    /// Other operations move too much at the moment. This one holds no keys.
     AwaitingTurn,
 }
 

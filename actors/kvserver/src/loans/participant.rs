@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use quorate_protocol::{
     GroupId,
-    internal::{Flaw, has_flaw},
+    planted_bugs::{Bug, is_planted},
 };
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ impl Participant {
         let account = self.accounts.entry(sequencer.group).or_default();
         let Dispatch { number, shares, reservation } = dispatch;
         if *number <= account.report.number {
-            if has_flaw(Flaw::PartsRunTwice) {
+            if is_planted(Bug::PartsRunTwice) {
                 run(shares, turn);
             }
             if *number == account.report.number {
@@ -107,7 +107,7 @@ impl Participant {
                     }
                 }
             };
-            if has_flaw(Flaw::KeysNotHeld) && matches!(status, Status::Held { .. }) {
+            if is_planted(Bug::KeysNotHeld) && matches!(status, Status::Held { .. }) {
                 account.ticket.take().into_iter().for_each(|it| lender.release(it, turn));
             }
             account.wanted.take_if(|_| !status.is_waiting());
@@ -165,13 +165,13 @@ fn run(shares: &[Share], turn: &mut Turn<'_>) -> Vec<Bytes> {
         reply
     };
     let run = |commands: &Vec<Op>| {
-        if has_flaw(Flaw::PartsReversed) {
+        if is_planted(Bug::PartsReversed) {
             let replies = Vec::from_iter(commands.iter().rev().map(&mut apply));
             return Share::reply(replies.into_iter().rev());
         }
         Share::reply(commands.iter().map(&mut apply))
     };
-    if has_flaw(Flaw::PartsReversed) {
+    if is_planted(Bug::PartsReversed) {
         return Vec::from_iter(shares.iter().rev().map(run)).into_iter().rev().collect();
     }
     shares.iter().map(run).collect()
@@ -211,6 +211,6 @@ fn refused(serials: &[Serial], turn: &mut Turn<'_>) -> BTreeSet<u64> {
         last.insert((scope, client_id), serial) >= Some(serial)
             || once::check(turn.scopes, scope, (client_id, serial), time_ms).is_some()
     };
-    let checked = serials.iter().filter(|_| !has_flaw(Flaw::SessionUnchecked));
+    let checked = serials.iter().filter(|_| !is_planted(Bug::SessionUnchecked));
     checked.filter(is_refused).map(|one| one.client_id).collect()
 }

@@ -17,7 +17,7 @@ impl Place {
     }
 
     pub(super) fn in_slot(slot: u16, key: &[u8]) -> Place {
-        Place::new(slot, quorate_redis::internal::hash(key))
+        Place::new(slot, quorate_redis::hash(key))
     }
 
     pub(super) fn new(slot: u16, hash: u32) -> Place {

@@ -70,7 +70,7 @@ pub(crate) struct Sharing {
     /// It decides what the memory limit counts in this group.
     #[serde(default)]
     pub(crate) storage: Storage,
-    /// In a checkpoint: see [`quorate_redis::Store::highest_version`]. Requires feature level 7, like the next fields.
+    /// In a checkpoint: see [`quorate_redis::Store::highest_version`].
     #[serde(default)]
     pub(super) highest: Option<crate::Version>,
     #[serde(default)]

@@ -5,7 +5,7 @@
 //! use       hash slot u16 | hash u32 | shows u16 | adds u32                                        little-endian
 //! commands  [WITH_SERIALS | the positions and serials of those with a session |] the calls                    MessagePack
 //! ```
-//! A *joint* one has the commands of several clients, and requires feature level 12 to be treated as such.
+//! A *joint* one has the commands of several clients.
 //! It travels as the only command of a transaction with an anchor. A group without a sequencer does not know that command.
 
 use bytes::{BufMut, Bytes};
@@ -17,7 +17,7 @@ use crate::{
     Form, Key, Op, RedisCall, Reply, Value, Watched,
     bundle::SHORT_REPLIES,
     divisible::has_anchor,
-    encoding::{self, ByNumber, Numbered},
+    encoding::{ByNumber, Numbered},
     long_replies::returns_values,
 };
 
@@ -25,7 +25,7 @@ const NAME: &[u8] = b"quorate.shares";
 /// The reply of a group without a sequencer, in every version.
 const UNKNOWN: &[u8] = b"ERR this node does not know the command";
 const USE_BYTES: usize = 12;
-/// No list begins with this byte. Requires feature level 13.
+/// No list begins with this byte.
 const WITH_SERIALS: u8 = 0xc0;
 const IS_BUNDLE: u8 = 1;
 const MAY_GROW: u8 = 2;
@@ -119,7 +119,7 @@ impl Share {
         let mut serials = serials.into_iter().peekable();
         let calls: Vec<Numbered> = decode(calls).unwrap_or_default();
         calls.into_iter().enumerate().map(move |(at, Numbered(mut call))| {
-            encoding::enter_log(&mut call, level);
+            call.attachment.take_if(|_| !level.rules().knows_connections());
             match serials.next_if(|(own, _)| *own == at) {
                 Some((_, Serial { client_id, serial, .. })) => {
                     Op::Once { client_id, serial, op: Op::Redis(call).into() }
@@ -183,10 +183,11 @@ pub fn undivided(op: Op, level: FeatureLevel) -> Op {
     let (Some(divided), Op::Atomic { conditions, .. }) = (Divided::of(&op), &op) else { return op };
     let mut ops = vec![];
     divided.shares().for_each(|(share, _)| ops.extend(share.commands(level)));
-    if divided.flags & IS_BUNDLE != 0 {
-        ops.push(Op::Atomic { conditions: vec![], ops: vec![] });
+    let conditions = conditions.clone();
+    match divided.flags & IS_BUNDLE {
+        0 => Op::Atomic { conditions, ops },
+        _ => Op::Bundle { conditions, ops },
     }
-    Op::Atomic { conditions: conditions.clone(), ops }
 }
 
 /// Which command each reply of the shares belongs to.
@@ -194,7 +195,7 @@ pub fn undivided(op: Op, level: FeatureLevel) -> Op {
 pub struct Division {
     /// The position of the command, and those of its keys if other shares have its other keys.
     parts: Vec<(usize, Vec<usize>)>,
-    /// The number of keys of each command. The mark of a bundle has none.
+    /// The number of keys of each command.
     keys: Vec<usize>,
 }
 
@@ -263,7 +264,11 @@ pub fn divide(
     families: &Families,
     group_of: impl FnMut(u16) -> GroupId,
 ) -> (Op, Division) {
-    let commands = if let Op::Atomic { ops, .. } = op { ops } else { std::slice::from_ref(op) };
+    let commands = if let Op::Atomic { ops, .. } | Op::Bundle { ops, .. } = op {
+        ops
+    } else {
+        std::slice::from_ref(op)
+    };
     let kind = if op.bundled().is_some() { IS_BUNDLE } else { 0 };
     divide_as(kind, (commands.iter(), anchor), families, group_of)
 }

@@ -2,12 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use quorate_protocol::{
-    FeatureLevel,
-    planted_bugs::{Bug, is_planted},
-};
-use quorate_redis::internal::Mark;
-use quorate_redis::{Address, CORRECTIONS, EditList, Entry};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_redis::Mark;
+use quorate_redis::{Address, EditList, Entry};
 use quorate_rsm::{At, Scopes};
 use quorate_shardmaster::ShardId;
 
@@ -15,23 +12,14 @@ use super::{
     Chunk, ChunkExtras, ChunkRound, Cursor, Load, Machine,
     table::{Arrival, ClockLead, ShardState},
 };
-use crate::{HashSlot, Pair, Reply, Store, loans::SharedState};
+use crate::{HashSlot, Pair, Reply, Store, legacy::chunks::is_known, loans::SharedState};
 
 /// A copy starts over if this group's log time has fallen this far behind the sender's. The copied
 /// keys would otherwise outlive their deadlines by as much.
 const CLOCK_LAG_MS_MAX: i64 = 5_000;
 
-pub(super) fn has_edits(pair: &Pair) -> bool {
+pub(crate) fn has_edits(pair: &Pair) -> bool {
     pair.extras.part.is_some_and(|part| part.form == EditList::FORM)
-}
-
-fn needs_level_7(Pair { extras, .. }: &Pair) -> bool {
-    extras.part.is_some_and(|part| part.is_of_string()) || !extras.database.is_of_first_sixteen()
-}
-
-fn needs_level_10(chunk: &Chunk) -> bool {
-    chunk.extras.users.index_commands().next().is_some()
-        || chunk.pairs.iter().any(|pair| pair.extras.part.is_some_and(|part| part.is_of_json()))
 }
 
 impl Machine {
@@ -99,7 +87,7 @@ impl Machine {
         };
         let fits = || match &chunk.round {
             Some(round) => {
-                level >= FeatureLevel::GROWTH
+                level.rules().reshapes_shards()
                     && round.replaced.iter().all(|(slot, _)| slots.contains(slot))
             }
             None => {
@@ -108,12 +96,7 @@ impl Machine {
             }
         };
         (arrival.way.number, &arrival.cursor) == (chunk.number, &chunk.after)
-            // A replica of an older version cannot read such a chunk.
-            && (!chunk.extras.has_calendar || level >= CORRECTIONS)
-            && (chunk.extras.shared_version == 0 && chunk.extras.deleted.is_empty() || level >= FeatureLevel::ONE_STORE)
-            && (level >= FeatureLevel::ONE_STORE || !chunk.pairs.iter().any(has_edits) && !chunk.ends_within_value())
-            && (level >= FeatureLevel::LOW_COSTS || !chunk.extras.users.need_level_7() && !chunk.pairs.iter().any(needs_level_7))
-            && (level >= FeatureLevel::DOCUMENTS || !needs_level_10(chunk))
+            && is_known(chunk, level.rules())
             && chunk.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
             && !chunk.pairs.iter().any(is_foreign)
             && fits()

@@ -148,7 +148,7 @@ pub(super) struct MachineRestore {
 }
 
 impl MachineRestore {
-    pub(super) fn decoder<M: From<Machine>>() -> Box<dyn Decoder<M>> {
+    pub(super) fn decoder() -> Box<dyn Decoder<Machine>> {
         Box::new(MachineRestore {
             head: vec![],
             unix: 0,
@@ -167,7 +167,7 @@ impl MachineRestore {
     }
 }
 
-impl<M: From<Machine>> Decoder<M> for MachineRestore {
+impl Decoder<Machine> for MachineRestore {
     fn set_marks(&mut self, otherwise: Index, marks: &[(u32, Index)]) {
         (self.otherwise, self.marks) = (otherwise, marks.to_vec());
     }
@@ -284,7 +284,7 @@ impl<M: From<Machine>> Decoder<M> for MachineRestore {
         Ok(self.store.feed(&rest)?)
     }
 
-    fn finish(self: Box<Self>) -> Result<M, RestoreError> {
+    fn finish(self: Box<Self>) -> Result<Machine, RestoreError> {
         let MachineRestore { table, unix, limit, store, otherwise, marks, .. } = *self;
         let table = table.ok_or(Invalid::Truncated)?;
         self.delta.map(DeltaRestore::finish).transpose()?;
@@ -330,6 +330,6 @@ impl<M: From<Machine>> Decoder<M> for MachineRestore {
         machine.copied_slots().into_iter().for_each(|slots| machine.store.record_dirty(slots));
         machine.store.restore_dirty(dirty);
         machine.loans.complete_from(&mut machine.store);
-        Ok(machine.into())
+        Ok(machine)
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_protocol::{
-    FeatureLevel, NodeId,
+    NodeId,
     cold::{MissingBlock, Pager},
 };
 use quorate_redis::{Address, snapshot_parts::units_of};
@@ -92,7 +92,7 @@ impl ColdValues<Command, Reply> for Machine {
         is_long
     }
 
-    /// The reply is wrapped in a [`Reply::Each`], which older clerks do not expect (CLERK-9).
+    /// The reply is wrapped in a [`Reply::Each`] (CLERK-9).
     fn detach(&self, at: At, read: &Command) -> Option<DetachedRead<Reply>> {
         let Command::Op(op @ Op::Redis(call)) = read else { return None };
         // A blocking read may have to be parked.
@@ -100,7 +100,7 @@ impl ColdValues<Command, Reply> for Machine {
         let is_decided = self.refuse(op).is_none()
             && !self.awaits_keys(op)
             && !self.store.may_have_expired(call, at.time_ms);
-        if !is_plain || !is_decided || self.store.level() < FeatureLevel::ONE_STORE {
+        if !is_plain || !is_decided {
             return None;
         }
         let (store, op) = (Store(self.store.excerpt(call)?), op.clone());
@@ -116,14 +116,14 @@ impl ColdValues<Command, Reply> for Machine {
     }
 
     fn progress_notice(&self) -> Reply {
-        Reply::SCANNING
+        Reply::UnderWay
     }
 
     /// A read of several groups is refused if its values are too large together. No group knows that alone.
-    fn size_notice(&self, command: &Command, _: bool) -> Option<Reply> {
+    fn size_notice(&self, command: &Command) -> Option<Reply> {
         let Command::Op(Op::Fetch { call, need }) = command else { return None };
         let bytes = self.store.fetched_bytes(call, *need);
-        let notice = || Reply::size_notice(bytes.try_into().unwrap_or(u32::MAX));
+        let notice = || Reply::Size(bytes.try_into().unwrap_or(u32::MAX));
         (bytes > self.store.transit().large_bytes).then(notice)
     }
 
@@ -163,10 +163,10 @@ impl ColdValues<Command, Reply> for Machine {
         NodeMemory { is_on_disk, capacity }: NodeMemory,
         members: &dyn Fn() -> Vec<NodeId>,
     ) -> Option<Command> {
-        let (level, sharing) = (self.store.level(), &self.loans.sharing);
+        let sharing = &self.loans.sharing;
         let limit = Some(self.store.transit().logged_bytes_max)
             .filter(|it| *it < OPERATION_BYTES_MAX as u64);
-        let storage = || sharing.storage.news((node, is_on_disk, limit), members);
+        let storage = sharing.storage.news((node, is_on_disk, limit), members);
         let capacity = || {
             // Replicas differ in the size of their indexes, so only the announcement can count those.
             let beside_indexes = |whole: NodeCapacity| NodeCapacity {
@@ -176,7 +176,6 @@ impl ColdValues<Command, Reply> for Machine {
             let own = (node, capacity.map(beside_indexes));
             sharing.capacities.announcement(own, self.store.needs_new_capacity(), members)
         };
-        let storage = (level >= FeatureLevel::ONE_STORE).then(storage)?;
-        storage.or_else(|| (level >= FeatureLevel::CAPACITY).then(capacity)?)
+        storage.or_else(|| self.store.rules().has_capacity().then(capacity)?)
     }
 }

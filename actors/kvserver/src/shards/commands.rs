@@ -5,14 +5,14 @@ use quorate_protocol::{
     log::Index,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_redis::CORRECTIONS;
 use quorate_rsm::{At, Caller, Scopes};
 
 use super::{Command, EXPIRED_KEYS_MAX, Machine, NO_SHARD};
 use crate::{KvError, Op, RedisCall, Reply, Value};
 
 impl Machine {
-    pub(super) fn scope(&self, command: &Command) -> u16 {
+    /// The part of the state that keeps the session of a command.
+    pub fn scope(&self, command: &Command) -> u16 {
         match (&self.table, command) {
             (None, Command::Op(_)) => 0,
             (Some(table), Command::Op(op)) => {
@@ -22,7 +22,8 @@ impl Machine {
         }
     }
 
-    pub(super) fn refusal(&self, command: &Command) -> Option<Reply> {
+    /// Returns the reply to a command that the group does not serve.
+    pub fn refusal(&self, command: &Command) -> Option<Reply> {
         match command {
             Command::Op(op)
                 if is_planted(Bug::DoneAndRefusedForMemory)
@@ -59,12 +60,14 @@ impl Machine {
         self.store.prefetch(ops.flat_map(Op::calls).filter_map(RedisCall::only_key));
     }
 
-    pub(super) fn on_feature_level(&mut self, level: FeatureLevel) {
+    /// Sets the feature level of the group.
+    pub fn on_feature_level(&mut self, level: FeatureLevel) {
         self.store.set_level(level);
         self.greet();
     }
 
-    pub(super) fn on_time(&mut self, at: At) {
+    /// Advances log time, before the commands of an entry.
+    pub fn on_time(&mut self, at: At) {
         self.store.at(at.index, at.time_ms);
         // A machine that was just restored has yet to tell its store that there are waiters.
         self.loans.waiters().watch(&mut self.store);
@@ -76,13 +79,21 @@ impl Machine {
         self.loans.consistent_snapshots.expire(at.time_ms);
     }
 
-    pub(super) fn initiative(&self, chance: u64) -> Option<Command> {
+    /// Returns the command that the leader should propose by itself.
+    pub fn initiative(&self, chance: u64) -> Option<Command> {
         let mut surplus = self.store.surplus(chance);
         surplus.retain(|watched| self.has_free(&watched.key));
         (!surplus.is_empty()).then_some(Command::Evict(surplus))
     }
 
-    pub(super) fn execute(
+    /// Executes a command that has no session.
+    pub fn execute_alone(&mut self, at: At, command: Command) -> Reply {
+        let caller = Caller { scope: self.scope(&command), ..Caller::default() };
+        self.execute(at, caller, command, &mut Scopes::default())
+    }
+
+    /// Executes a command of the log.
+    pub fn execute(
         &mut self,
         at: At,
         caller: Caller,
@@ -95,7 +106,7 @@ impl Machine {
         self.store.limit_edit_lists(self.loans.sharing.storage.edit_bytes_max());
         let reply = match command {
             Command::Op(mut op) => {
-                if self.store.level() >= FeatureLevel::LOW_COSTS {
+                if self.store.rules().meters_scripts() {
                     self.loans.sharing.scripts.expand(&mut op);
                 }
                 self.apply_op(caller, op, scopes)
@@ -158,9 +169,10 @@ impl Machine {
         reply
     }
 
-    pub(super) fn before_logged_read(&mut self, command: &Command) {
+    /// Settles what replicas could disagree on about a read.
+    pub fn before_logged_read(&mut self, command: &Command) {
         if let Command::Op(Op::Redis(call) | Op::Fetch { call, .. }) = command
-            && self.store.level() >= CORRECTIONS
+            && self.store.rules().has_corrections()
             && self.refusal(command).is_none()
         {
             let unix = self.store.unix_origin_ms();
@@ -172,7 +184,8 @@ impl Machine {
         }
     }
 
-    pub(super) fn read(&self, at: At, command: &Command) -> Option<Reply> {
+    /// Executes a read. Returns `None` if it has to go through the log.
+    pub fn read(&self, at: At, command: &Command) -> Option<Reply> {
         let Command::Op(op) = command else { return Some(self.inspect(at, command)) };
         match self.refuse(op) {
             Some(error) => Some(Reply::Error(error)),
@@ -184,7 +197,8 @@ impl Machine {
         }
     }
 
-    pub(super) fn query(&self, command: &Command) -> Reply {
+    /// Executes a read at the time of the last entry.
+    pub fn query(&self, command: &Command) -> Reply {
         match command {
             Command::Op(op) => match self.refuse(op) {
                 Some(error) => Reply::Error(error),
@@ -194,7 +208,7 @@ impl Machine {
                 self.inspect(At { index: Index(0), time_ms: 0 }, command)
             }
             Command::View => Reply::View(self.view()),
-            Command::Holdings => Reply::Holdings(self.holdings()),
+            Command::Holdings => Reply::Holdings(self.holdings().into()),
             Command::Partners => Reply::Each(
                 self.partners().iter().map(|group| Reply::Count(group.0.into())).collect(),
             ),

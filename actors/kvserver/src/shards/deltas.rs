@@ -10,7 +10,6 @@
 
 use std::{cmp::Reverse, ops::Range};
 
-use quorate_protocol::FeatureLevel;
 use quorate_redis::{
     Unsaved,
     snapshot_parts::{REGIONS, regions_of, units_of_region},
@@ -170,7 +169,7 @@ impl Machine {
     /// Replaces parts of the plan with earlier files and deltas.
     pub(super) fn plan_deltas(&mut self, plan: &mut Plan) {
         // Older versions cannot read a delta.
-        let has_deltas = self.store.level() >= FeatureLevel::ONE_STORE;
+        let has_deltas = self.store.rules().writes_deltas();
         let is_allowed = plan.allows_deltas && has_deltas;
         plan.space.step_bytes = (has_deltas && !plan.parts.is_empty()).then(|| step_bytes(plan));
         if plan.is_repeated {

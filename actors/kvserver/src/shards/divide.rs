@@ -3,17 +3,14 @@
 
 use std::sync::Arc;
 
-use quorate_protocol::{
-    FeatureLevel,
-    planted_bugs::{Bug, is_planted},
-};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_rsm::Scopes;
 use quorate_shardmaster::{Configuration, ShardId};
 
 use super::{
     Machine,
     table::{ShardState, Table},
-    view::{Holdings, HoldingsExtras},
+    view::Holdings,
 };
 use crate::{Op, Reply, long_replies};
 
@@ -21,7 +18,7 @@ impl Machine {
     /// Splits the shards to match the next configuration, if it has more shards and can be adopted
     /// now.
     pub(super) fn split_for(&mut self, next: &Configuration, scopes: &mut Scopes<Reply>) {
-        if self.store.level() < FeatureLevel::GROWTH {
+        if !self.store.rules().reshapes_shards() {
             return;
         }
         if self.table.is_none() {
@@ -51,16 +48,15 @@ impl Machine {
     /// Whether an operation is keyspace-wide and names no hash slots. Only a node of an unsharded
     /// store sends such operations.
     pub(super) fn assumes_unsharded(&self, op: &Op, table: &Table) -> bool {
-        self.store.level() >= FeatureLevel::GROWTH
+        self.store.rules().reshapes_shards()
             && op.key().is_none()
             && op.calls().any(|call| call.slots.is_empty() && call.concerns_all_groups())
             && table.served().count() < usize::from(table.shards())
     }
 
     pub(super) fn holdings(&self) -> Holdings {
-        let mut extras = Box::<HoldingsExtras>::default();
-        extras.families = Arc::new(self.family_report());
-        let Some(table) = &self.table else { return Holdings { extras, ..Holdings::default() } };
+        let families = Arc::new(self.family_report());
+        let Some(table) = &self.table else { return Holdings { families, ..Holdings::default() } };
         let size = |shard: ShardId| {
             let slots = shard.slots(table.shards()).map(|slot| self.store.load(slot..=slot).1);
             let (bytes, most) = slots.fold((0, 0), |(sum, most), one| (sum + one, one.max(most)));
@@ -68,9 +64,8 @@ impl Machine {
         };
         let shards = table.served().map(size).collect();
         let (partners, may_borrow) = (self.loans.partners(table.group), self.loans.is_enabled());
-        extras.keys = self.store.databases(table.served().map(|shard| shard.slots(table.shards())));
-        extras.memory = self.memory_use(table);
-        Holdings { shards, partners, may_borrow, extras }
+        let keys = self.store.databases(table.served().map(|shard| shard.slots(table.shards())));
+        Holdings { shards, partners, may_borrow, memory: self.memory_use(table), keys, families }
     }
 }
 

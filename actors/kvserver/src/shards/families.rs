@@ -6,7 +6,6 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_protocol::{
-    FeatureLevel,
     families::{Families, FamilyReport},
     planted_bugs::{Bug, is_planted},
 };
@@ -32,9 +31,7 @@ impl Machine {
         store.regroup(next.clone());
         table.families = next;
         long_replies::follow(scopes, table, |scopes| {
-            ways.into_iter().for_each(|(_, from, to)| {
-                scopes.copy(from, to, super::replicated::KvMachine::is_deferred)
-            });
+            ways.into_iter().for_each(|(_, from, to)| scopes.copy(from, to, Machine::is_deferred));
         });
         loans.follow_families(table, scopes, store.time_ms());
     }
@@ -53,8 +50,7 @@ impl Machine {
             table.state(chunk.shard),
             ShardState::Awaited(arrival) if arrival.way.number == chunk.number && arrival.total.is_none()
         );
-        let is_readable =
-            chunk.extras.families.epoch() == 0 || self.store.level() >= FeatureLevel::ONE_STORE;
+        let is_readable = chunk.extras.families.epoch() == 0 || self.store.rules().is_one_store();
         !is_first
             || chunk.after != super::Cursor::Start
             || is_planted(Bug::FamiliesStayBehind)

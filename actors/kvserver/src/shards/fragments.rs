@@ -46,7 +46,7 @@ pub(super) fn fragment_bytes(value_bytes: usize, chunk_bytes: usize) -> usize {
 
 impl Chunk {
     /// Whether the next chunk continues the last pair's value.
-    pub(super) fn ends_within_value(&self) -> bool {
+    pub(crate) fn ends_within_value(&self) -> bool {
         self.next.as_ref().is_some_and(|next| Offset::of(next).bytes > 0)
     }
 

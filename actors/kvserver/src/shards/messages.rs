@@ -55,7 +55,7 @@ pub enum Command {
         /// The configuration that moved the shard.
         number: u64,
     },
-    /// From the leader's rsm: evict these keys unless they have changed. Requires feature level 1.
+    /// From the leader's rsm: evict these keys unless they have changed.
     /// Returns the number evicted as [`Reply::Count`].
     #[display("evict {}", _0.len())]
     Evict(Vec<Watched>),
@@ -96,8 +96,8 @@ pub enum Command {
     /// [`Reply::Count`] 0 if the replica does not have it.
     #[display("capture {_0}")]
     CaptureOf(u64),
-    /// From a migrator, on behalf of the new owner: begin a round of a shard's copy. Requires
-    /// [`FeatureLevel::GROWTH`](quorate_protocol::FeatureLevel::GROWTH). Returns [`Reply::Count`] 1 if that round has begun, otherwise 0.
+    /// From a migrator, on behalf of the new owner: begin a round of a shard's copy.
+    /// Returns [`Reply::Count`] 1 if that round has begun, otherwise 0.
     #[display("round {round} of {shard}@{number}")]
     Round {
         /// The shard id.
@@ -109,8 +109,8 @@ pub enum Command {
         /// If no more than this is left to copy, the group gives the shard up.
         bytes_max: u32,
     },
-    /// From a migrator: adopt a later configuration at once, if the group has no shards. Requires
-    /// [`FeatureLevel::GROWTH`](quorate_protocol::FeatureLevel::GROWTH). Returns the current configuration number as [`Reply::Count`].
+    /// From a migrator: adopt a later configuration at once, if the group has no shards.
+    /// Returns the current configuration number as [`Reply::Count`].
     #[display("skip to {}", to.number)]
     Skip {
         /// The migrator has seen that no configuration from this one to `to` gives the group a shard.
@@ -118,7 +118,7 @@ pub enum Command {
         /// The configuration to adopt.
         to: Arc<Configuration>,
     },
-    /// From the placement: the memory that other groups use. Requires [`FeatureLevel::ONE_STORE`](quorate_protocol::FeatureLevel::ONE_STORE). Returns
+    /// From the placement: the memory that other groups use. Returns
     /// [`Reply::Count`] 1, or 0 if the group has another configuration.
     #[display("share with {} bytes", neighbours.bytes)]
     Share {
@@ -127,7 +127,7 @@ pub enum Command {
         /// The memory of the other shards.
         neighbours: crate::Neighbours,
     },
-    /// From the placement: replace the families of the whole store. Requires feature level 5. Returns [`Reply::Count`] 1
+    /// From the placement: replace the families of the whole store. Returns [`Reply::Count`] 1
     /// if that was done.
     #[display("families {}", families.epoch())]
     Regroup {
@@ -136,10 +136,10 @@ pub enum Command {
         /// The successor of the present families.
         families: Arc<Families>,
     },
-    /// From the placement or an operator: merge these wishes into the group's. Requires feature level 5.
+    /// From the placement or an operator: merge these wishes into the group's.
     #[display("wish")]
     Wish(Arc<Wishes>),
-    /// From any replica's rsm: how its node keeps values. Requires feature level 5.
+    /// From any replica's rsm: how its node keeps values.
     #[display("storage of {node}")]
     Storage {
         /// The node.
@@ -202,7 +202,7 @@ pub struct Chunk {
     pub round: Option<ChunkRound>,
 }
 
-/// What a chunk of a round has in addition. Requires [`FeatureLevel::GROWTH`](quorate_protocol::FeatureLevel::GROWTH).
+/// What a chunk of a round has in addition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkRound {
     /// Whether this is the first chunk of its round.
@@ -218,7 +218,7 @@ pub struct ChunkRound {
 /// The first byte of an encoded pair of values.
 const PAIR_MARKER: u8 = 0x92;
 
-/// Group state that is sent along with a shard. Requires feature level 1.
+/// Group state that is sent along with a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct ChunkExtras {
     /// The highest deleted version in each hash slot.
@@ -237,10 +237,10 @@ pub struct ChunkExtras {
     /// The version of the limit, the functions and the users. One above 0 requires feature level 5.
     #[serde(default)]
     pub shared_version: u64,
-    /// The recently deleted keys, by hash slot. Requires feature level 5.
+    /// The recently deleted keys, by hash slot.
     #[serde(default)]
     pub deleted: BTreeMap<u16, Deletions>,
-    /// The families. Unlike the other fields, they are in the shard's very first chunk. Requires feature level 5.
+    /// The families. Unlike the other fields, they are in the shard's very first chunk.
     #[serde(default)]
     pub families: Arc<Families>,
 }

@@ -20,8 +20,7 @@ mod memory;
 mod messages;
 mod moves;
 mod operations;
-mod released;
-pub(crate) mod replicated;
+mod replicated;
 mod rescue;
 mod rounds;
 pub(crate) mod table;
@@ -35,11 +34,10 @@ use quorate_redis::Slots;
 use quorate_rsm::{At, Scopes};
 use quorate_shardmaster::{Configuration, ShardId};
 
+pub(crate) use self::arrivals::has_edits;
 pub use self::messages::{Chunk, ChunkError, ChunkExtras, ChunkRound, Command, KEY_COST};
 pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
-pub use self::view::{
-    Cursor, Holdings, HoldingsExtras, LargeKey, Load, MemoryUse, Moving, Phase, View,
-};
+pub use self::view::{Cursor, Holdings, LargeKey, Load, MemoryUse, Moving, Phase, View};
 use self::{deltas::MergeBudget, rounds::Round, table::Table};
 use crate::{
     Key, Reply, Store,

@@ -3,7 +3,7 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
-use quorate_redis::internal::Mark;
+use quorate_redis::Mark;
 use quorate_rsm::{Scopes, Sessions};
 use quorate_shardmaster::{Configuration, ShardId};
 

@@ -1,10 +1,10 @@
 //! Decides whether a group refuses a client's operation, executes it at once, or defers it.
 
 use quorate_protocol::{
-    FeatureLevel, GroupId,
+    GroupId,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_redis::{Access, internal::Waiting};
+use quorate_redis::{Access, Waiting};
 use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 
@@ -49,7 +49,7 @@ impl Machine {
     }
 
     fn is_glance(&self, op: &Op) -> bool {
-        glance::is_glance(op) && self.store.level() >= FeatureLevel::SEQUENCER
+        glance::is_glance(op) && self.store.rules().has_batches()
     }
 
     /// Executes a read whose keys are within reach.
@@ -107,9 +107,7 @@ impl Machine {
         };
         let is_redirection = matches!(reply, Reply::Error(KvError::WrongGroup { .. }));
         debug_assert!(!is_redirection, "KV-8: a session would keep {reply:?}");
-        if self.loans.is_one_store()
-            || self.table.is_none() && self.store.level() >= FeatureLevel::ONE_STORE
-        {
+        if self.loans.is_one_store() || self.table.is_none() && self.store.rules().is_one_store() {
             let group = (&self.loans.sharing.storage, self.table.as_ref(), self.store.level());
             long_replies::note(scopes, caller, &op, &reply, group);
         }

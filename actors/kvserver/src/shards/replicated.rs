@@ -6,7 +6,7 @@ use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_redis::snapshot_parts;
 use quorate_rsm::machine::{
     Admission, Answer, At, Caller, ColdValues, Context, Decoder, Effects, Garbage, Input, Layout,
-    Part, Plan, Policy, ReplicatedMachine, Section, Signals, Statistics, Writer,
+    Plan, Policy, ReplicatedMachine, Section, Signals, Statistics, Writer,
 };
 
 use super::{
@@ -17,24 +17,7 @@ use crate::{
     long_replies::may_have_long_reply,
 };
 
-/// A [`Machine`] with typed messages and changes. That type itself is released with the former interface.
-#[derive(Debug)]
-pub struct KvMachine(pub(super) Machine);
-
-impl KvMachine {
-    /// Returns the state.
-    pub fn into_inner(self) -> Machine {
-        self.0
-    }
-}
-
-impl From<Machine> for KvMachine {
-    fn from(machine: Machine) -> Self {
-        KvMachine(machine)
-    }
-}
-
-impl ReplicatedMachine for KvMachine {
+impl ReplicatedMachine for Machine {
     type Command = Command;
     type Reply = Reply;
     type Outbox = Vec<Envelope>;
@@ -53,15 +36,23 @@ impl ReplicatedMachine for KvMachine {
     }
 
     fn apply(&mut self, command: Command, context: Context<'_, Self>) -> Reply {
-        self.0.execute(context.at, context.caller, command, context.scopes)
+        self.execute(context.at, context.caller, command, context.scopes)
     }
 
     fn query(&self, command: &Command) -> Reply {
-        self.0.query(command)
+        self.query(command)
     }
 
     fn snapshot(&self, section: Section) -> Writer {
-        self.0.section(section)
+        match section {
+            Section::Part(part) => {
+                let units = snapshot_parts::units_of(part).unwrap_or(0..0);
+                Writer::new(self.store.part(units).encode_chunks())
+            }
+            // Its store is empty, because the pairs are in the parts.
+            Section::Head => self.written_with(self.store.part(0..0)),
+            _ => self.written_with(self.store.snapshot()),
+        }
     }
 
     fn restore() -> Box<dyn Decoder<Self>> {
@@ -69,54 +60,61 @@ impl ReplicatedMachine for KvMachine {
     }
 
     fn on_input(&mut self, input: Input, effects: &mut Effects<Self>) {
-        let machine = &mut self.0;
         match input {
-            Input::Time(at) => machine.on_time(at),
-            Input::Level(level) => machine.on_feature_level(level),
+            Input::Time(at) => self.on_time(at),
+            Input::Level(level) => self.on_feature_level(level),
             Input::BatchApplied => {
-                effects.completed = std::mem::take(&mut machine.outputs.completed);
-                effects.garbage = machine.take_garbage();
+                effects.completed = self.take_completed();
+                effects.garbage = self.take_garbage();
             }
             Input::Chore => {
-                machine.store.build_indexes_further();
+                self.store.build_indexes_further();
             }
-            Input::Saved => machine.store.drop_saved(),
-            Input::Listener(is_present) => machine.store.note_changes(is_present),
-            Input::Report => effects.changes = machine.store.take_changes(),
-            Input::Flush => effects.outbox = machine.take_envelopes(),
-            Input::Initiative { chance } => effects.proposal = machine.initiative(chance),
+            Input::Saved => self.store.drop_saved(),
+            Input::Listener(is_present) => self.store.note_changes(is_present),
+            Input::Report => effects.changes = self.take_changes(),
+            Input::Flush => effects.outbox = self.take_envelopes(),
+            Input::Initiative { chance } => effects.proposal = self.initiative(chance),
             _ => {}
         }
     }
 
     fn signals(&self) -> Signals {
-        let mut signals = self.0.signals();
-        signals.has_chores = self.0.store.has_unbuilt_indexes();
+        let waiters = self.loans.waiters();
+        let mut signals = Signals::new(
+            self.store.due().into_iter().chain(waiters.due()).min(),
+            self.table.as_ref().map_or(0, |table| table.changes),
+            2 * (self.store.filled() + waiters.changes())
+                + u64::from(self.loans.is_shared_state_lent()),
+        );
+        signals.has_chores = self.store.has_unbuilt_indexes();
         signals
     }
 
     fn statistics(&self) -> Statistics {
-        Statistics::new((self.0.store.len(), self.0.store.bytes()), self.0.figures())
+        Statistics::new((self.store.len(), self.store.bytes()), self.figures())
     }
 
     fn layout(&self, bytes_max: u64) -> Layout {
-        Layout::new(self.0.parts(bytes_max), self.0.marks())
+        let marks = (0..).zip(self.store.changed().iter().copied());
+        Layout::new(
+            snapshot_parts::cut(&self.store.units(), bytes_max),
+            marks.filter(|(_, changed)| *changed > Index(0)).collect(),
+        )
     }
 
     fn revise(&mut self, plan: &mut Plan) {
-        self.0.revise(plan);
+        self.store.forget_placed();
+        self.plan_deltas(plan);
+        self.plan_cold_parts(plan);
     }
 
     fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Command, Reply>> {
-        Some(&mut self.0)
-    }
-
-    fn observed(&self) -> &dyn std::any::Any {
-        &self.0
+        Some(self)
     }
 }
 
-impl Policy<Self> for KvMachine {
+impl Policy<Self> for Machine {
     fn weight(command: &Command) -> usize {
         match command {
             Command::Op(op) => op.weight(),
@@ -150,22 +148,16 @@ impl Policy<Self> for KvMachine {
     fn needs(command: &Command) -> Option<(FeatureLevel, Reply)> {
         let needed = match command {
             Command::Op(op) => op.feature_level(),
-            Command::Loan { message, .. } => message.feature_level(),
-            Command::Cut(_) | Command::CaptureOf(_) => Op::LOANS,
-            Command::Round { .. } | Command::Skip { .. } => FeatureLevel::GROWTH,
-            Command::Share { .. }
-            | Command::Regroup { .. }
-            | Command::Wish(_)
-            | Command::Storage { .. } => FeatureLevel::ONE_STORE,
-            Command::Capacity { .. } => FeatureLevel::CAPACITY,
+            Command::Capacity { .. } => FeatureLevel(14),
             _ => return None,
         };
-        (!needed.is_first()).then_some((needed, Reply::Error(KvError::FeatureLevel { needed })))
+        (needed > FeatureLevel::OLDEST)
+            .then_some((needed, Reply::Error(KvError::FeatureLevel { needed })))
     }
 
-    fn enter_log(command: &mut Command, level: FeatureLevel) {
+    fn enter_log(command: &mut Command, _: FeatureLevel) {
         if let Command::Op(op) = command {
-            op.enter_log(level);
+            op.enter_log();
         }
     }
 
@@ -177,7 +169,7 @@ impl Policy<Self> for KvMachine {
         machine: &Self,
         commands: impl Iterator<Item = &'a Command>,
     ) -> Vec<(Caller, Reply)> {
-        machine.0.loans.foresee(commands.filter_map(|command| match command {
+        machine.loans.foresee(commands.filter_map(|command| match command {
             Command::Loan { from, message } => Some((from, message)),
             _ => None,
         }))
@@ -190,74 +182,76 @@ impl Policy<Self> for KvMachine {
             |it: Caller| acked_below.get(&it.client_id).is_some_and(|end| it.serial < *end);
         for request in batch {
             if let Command::Loan { from, message } = &mut request.command {
-                machine.0.loans.omit_replies((from, message), is_acked);
+                machine.loans.omit_replies((from, message), is_acked);
             }
         }
     }
 
     fn abbreviate(machine: &Self, command: &mut Command) {
-        machine.0.abbreviate(command);
+        machine.abbreviate(command);
     }
 
     fn can_expand(machine: &Self, command: &Command) -> bool {
-        machine.0.can_expand(command)
+        machine.can_expand(command)
     }
 
     fn admit(machine: &Self, command: &Command) -> Admission<Reply> {
-        match machine.0.refusal(command) {
-            None => Admission::Accepted { scope: machine.0.scope(command) },
+        match machine.refusal(command) {
+            None => Admission::Accepted { scope: machine.scope(command) },
             Some(refusal) if is_provisional(&refusal) => Admission::Provisional(refusal),
             Some(refusal) => Admission::Refused(refusal),
         }
     }
 
     fn prefetch<'a>(machine: &Self, commands: impl ExactSizeIterator<Item = &'a Command>) {
-        machine.0.prefetch(commands);
+        machine.prefetch(commands);
     }
 
     fn read(machine: &Self, at: At, command: &Command) -> Answer<Reply> {
-        if matches!(command, Command::Op(Op::Redis(call)) if machine.0.awaits_index(call)) {
-            return Answer::Blocked(Reply::SCANNING);
+        if matches!(command, Command::Op(Op::Redis(call)) if machine.awaits_index(call)) {
+            return Answer::Blocked(Reply::UnderWay);
         }
-        match machine.0.read(at, command) {
+        match machine.read(at, command) {
             Some(reply) if is_awaited(command, &reply) => Answer::Blocked(reply),
             Some(reply) => Answer::Ready(reply),
             None => Answer::Undecided,
         }
     }
 
-    fn read_in_log(KvMachine(machine): &mut Self, at: At, command: &Command) -> Reply {
+    fn read_in_log(machine: &mut Self, at: At, command: &Command) -> Reply {
         machine.before_logged_read(command);
         machine.read(at, command).unwrap_or_else(|| machine.query(command))
     }
 
     fn must_defer(machine: &Self, read: &Command) -> bool {
-        machine.0.must_defer(read)
+        machine.must_defer(read)
     }
 }
 
 impl Machine {
-    pub(super) fn signals(&self) -> Signals {
-        let waiters = self.loans.waiters();
-        Signals::new(
-            self.store.due().into_iter().chain(waiters.due()).min(),
-            self.table.as_ref().map_or(0, |table| table.changes),
-            2 * (self.store.filled() + waiters.changes())
-                + u64::from(self.loans.is_shared_state_lent()),
-        )
-    }
-
     /// A probe also waits for a change of the definitions. Else its search would take locks, and then build the new index at once.
     fn awaits_index(&self, call: &RedisCall) -> bool {
         self.store.awaits_index(call) || call.is_probe() && self.loans.is_shared_state_lent()
     }
 
-    pub(super) fn take_envelopes(&mut self) -> Option<Vec<Envelope>> {
+    /// Takes the messages for other groups.
+    pub fn take_envelopes(&mut self) -> Option<Vec<Envelope>> {
         self.outputs.lent_bytes = 0;
         self.outputs.outbox.take()
     }
 
-    pub(super) fn take_garbage(&mut self) -> Option<Garbage> {
+    /// Takes the deferred commands that were completed, with their replies.
+    pub fn take_completed(&mut self) -> Vec<(Caller, Reply)> {
+        std::mem::take(&mut self.outputs.completed)
+    }
+
+    /// Takes the changes for the listener.
+    pub fn take_changes(&mut self) -> Option<Changes> {
+        self.store.take_changes()
+    }
+
+    /// Takes the discarded data that is slow to free.
+    pub fn take_garbage(&mut self) -> Option<Garbage> {
         let (flushed, indexes) = (self.store.take_garbage(), self.store.end_entry());
         let unsaved = self.store.take_unsaved_memory(UNSAVED_STEP_BYTES) / UNSAVED_PART
             + self.store.take_script_steps(UNSAVED_STEP_BYTES * STEPS_PER_BYTE) / STEPS_PER_BYTE;
@@ -272,52 +266,22 @@ impl Machine {
         })
     }
 
-    pub(super) fn figures(&self) -> Vec<(&'static str, u64)> {
+    /// Statistics, by name.
+    pub fn figures(&self) -> Vec<(&'static str, u64)> {
         let loans = self.loans.is_enabled().then(|| self.loans.figures());
-        let is_ahead = self.table.is_some()
-            && self.store.level() >= FeatureLevel::ONE_STORE
-            && !self.loans.is_one_store();
         let figures = self.store.figures().into_iter().chain(loans.into_iter().flatten());
         let waiters = Some(self.loans.waiters()).filter(|it| !it.is_unused());
-        let figures = figures.chain(waiters.into_iter().flat_map(|it| it.figures()));
-        figures.chain(is_ahead.then_some(("ahead_of_other_groups", 1))).collect()
-    }
-
-    pub(super) fn section(&self, section: Section) -> Writer {
-        match section {
-            Section::Part(part) => {
-                let units = snapshot_parts::units_of(part).unwrap_or(0..0);
-                Writer::new(self.store.part(units).encode_chunks())
-            }
-            // Its store is empty, because the pairs are in the parts.
-            Section::Head => self.written_with(self.store.part(0..0)),
-            _ => self.written_with(self.store.snapshot()),
-        }
-    }
-
-    pub(super) fn parts(&self, bytes_max: u64) -> Vec<Part> {
-        snapshot_parts::cut(&self.store.units(), bytes_max)
-    }
-
-    pub(super) fn marks(&self) -> Vec<(u32, Index)> {
-        let marks = (0..).zip(self.store.changed().iter().copied());
-        marks.filter(|(_, changed)| *changed > Index(0)).collect()
-    }
-
-    pub(super) fn revise(&mut self, plan: &mut Plan) {
-        self.store.forget_placed();
-        self.plan_deltas(plan);
-        self.plan_cold_parts(plan);
+        figures.chain(waiters.into_iter().flat_map(|it| it.figures())).collect()
     }
 }
 
-pub(super) fn is_awaited(command: &Command, reply: &Reply) -> bool {
+fn is_awaited(command: &Command, reply: &Reply) -> bool {
     let is_blocking = |op: &Op| matches!(op, Op::Redis(call) if call.is_read);
     matches!(command, Command::Op(op) if is_blocking(op))
         && *reply == Reply::Redis(Value::Boolean(false))
 }
 
-pub(super) fn is_provisional(refusal: &Reply) -> bool {
+fn is_provisional(refusal: &Reply) -> bool {
     matches!(refusal, Reply::Error(KvError::CrossShard))
 }
 

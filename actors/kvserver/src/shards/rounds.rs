@@ -9,7 +9,7 @@
 //! the next one carries only its edits.
 //!
 //! The entry that gives the shard up begins the last round. If there was no earlier round, the
-//! whole shard is sent at once, in the format of older versions.
+//! whole shard is sent at once.
 
 use std::{cmp::Reverse, collections::BTreeSet, ops::RangeInclusive, sync::Arc};
 
@@ -125,8 +125,7 @@ impl Machine {
             _ => self.store.dirty(slots),
         };
         let is_handed_over = |_: &u64| !is_planted(Bug::SessionNotHandedOver);
-        let clients =
-            sessions.changed_since(&former.sessions, super::replicated::KvMachine::is_deferred);
+        let clients = sessions.changed_since(&former.sessions, Machine::is_deferred);
         let clients = clients.filter(is_handed_over).collect();
         Round { number: former.number + 1, keys, sessions, clients, large_keys: vec![] }
     }

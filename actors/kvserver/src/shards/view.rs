@@ -30,7 +30,7 @@ pub enum Cursor {
         /// Number of items transferred. From feature level 5, bits 36 and up count the bytes of a value that is sent in part.
         from: u64,
     },
-    /// The rounds before this one, and a part of it. Requires [`FeatureLevel::GROWTH`].
+    /// The rounds before this one, and a part of it.
     Round {
         /// The round, from 1.
         round: u32,
@@ -161,14 +161,6 @@ pub struct Holdings {
     pub partners: BTreeSet<GroupId>,
     /// Whether the group knows that it may borrow keys.
     pub may_borrow: bool,
-    /// Boxed, because every [`Reply`](crate::Reply) is as large as its largest variant.
-    pub extras: Box<HoldingsExtras>,
-}
-
-/// The rest of a group's [`Holdings`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct HoldingsExtras {
     /// The memory that it uses.
     pub memory: MemoryUse,
     /// For each database, the keys of the served shards, and how many of them expire.

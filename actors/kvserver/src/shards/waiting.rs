@@ -1,7 +1,7 @@
 //! Connects a group's [waiters](crate::waiters) with its operations and shards.
 
-use quorate_protocol::{FeatureLevel, GroupId};
-use quorate_redis::internal::{Attachment, Waiting};
+use quorate_protocol::GroupId;
+use quorate_redis::Waiting;
 use quorate_rsm::{Caller, Scopes, Sessions, Verdict};
 use quorate_shardmaster::ShardId;
 
@@ -15,11 +15,7 @@ impl Machine {
     /// The request about waiters that an operation carries.
     pub(super) fn waiting_of(&self, op: &Op) -> Option<Waiting> {
         match op {
-            Op::Redis(call)
-                if !call.user.is_empty() && self.store.level() >= FeatureLevel::CONNECTIONS =>
-            {
-                Attachment::of(call)?.waiting
-            }
+            Op::Redis(call) => call.attachment.as_ref()?.waiting,
             _ => None,
         }
     }
@@ -71,7 +67,7 @@ impl Machine {
         let packed = scopes.get(shard.0).map(|sessions| sessions.check(PACKED, number));
         if let Some((Verdict::Replay(Reply::Redis(Value::Bulk(packed))), table)) =
             packed.zip(self.table.as_ref())
-            && self.store.level() >= FeatureLevel::CONNECTIONS
+            && self.store.rules().knows_connections()
         {
             scopes.retract(Caller { scope: shard.0, client_id: PACKED, serial: number, after: 0 });
             self.loans.waiters_mut().arrive(&packed, table.group, self.store.time_ms());
@@ -84,11 +80,7 @@ impl Machine {
 
     /// Applies an operation. Waiters come before each command of a pipeline.
     pub(super) fn apply_in_turns(&mut self, op: &Op) -> Reply {
-        let Op::Atomic { ops, .. } = op else { return self.store.apply(op) };
-        let chained = chain::commands_of(op, self.store.level());
-        // With values on disk, a bundle may have to be undone as a whole.
-        let is_bundle = op.bundled().is_some() && !self.store.is_on_disk();
-        if self.loans.waiters().is_unused() || chained.is_none() && !is_bundle {
+        if self.loans.waiters().is_unused() {
             return self.store.apply(op);
         }
         let data_bytes_max = self.store.data_bytes_max();
@@ -97,11 +89,17 @@ impl Machine {
             machine.serve_waiters();
             machine.store.apply_part(op)
         };
-        match chained {
-            Some(commands) => Reply::Each(chain::apply(commands, true, |op| {
-                (self.store.data_bytes() <= data_bytes_max).then(|| apply(self, op))
-            })),
-            None => transaction::keep_first(ops.iter().map(|op| apply(self, op)), reply_bytes_max),
+        match op {
+            Op::Chain { ops, transactions } => {
+                Reply::Each(chain::apply((ops, transactions), true, |op| {
+                    (self.store.data_bytes() <= data_bytes_max).then(|| apply(self, op))
+                }))
+            }
+            // With values on disk, a bundle may have to be undone as a whole.
+            Op::Bundle { ops, .. } if !self.store.is_on_disk() => {
+                transaction::keep_first(ops.iter().map(|op| apply(self, op)), reply_bytes_max)
+            }
+            op => self.store.apply(op),
         }
     }
 }

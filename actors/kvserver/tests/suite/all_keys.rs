@@ -2,9 +2,9 @@
 
 use quorate_kvserver::{Database, LISTED_KEYS_MAX, Machine, Op, RedisCall, Reply, Value};
 use quorate_protocol::{FeatureLevel, log::Index};
-use quorate_rsm::{At, StateMachine};
+use quorate_rsm::At;
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -113,7 +113,8 @@ fn commands_on_all_keys_give_the_replies_of_one_group() {
                 Op::Redis(RedisCall { database, slots, unix_us: rng.random_range(0..999), ..call })
             });
             let op = Op::Atomic { conditions: vec![], ops: ops.collect() };
-            let expected = whole.apply(At { index: Index(step), time_ms: 0 }, op.clone().into());
+            let expected =
+                whole.execute_alone(At { index: Index(step), time_ms: 0 }, op.clone().into());
             assert_eq!(measured(&mut store, op.clone()).0, expected, "seed {seed}: {op:?}");
             if rng.random_ratio(1, 20) {
                 restart(&mut store, rng.random_range(1..=3));

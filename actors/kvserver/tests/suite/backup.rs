@@ -12,7 +12,7 @@ use quorate_kvserver::{
     },
 };
 use quorate_protocol::{GroupId, NodeId, log::Index};
-use quorate_rsm::{At, StateMachine};
+use quorate_rsm::At;
 use quorate_shardmaster::{Configuration, ShardId};
 
 const AT: At = At { index: Index(1), time_ms: 0 };
@@ -20,7 +20,7 @@ const AT: At = At { index: Index(1), time_ms: 0 };
 fn put(machine: &mut Machine, key: &str, value: Bytes, version: u64) {
     let (key, version) = (Bytes::from(key.to_string()), Bytes::from(version.to_string()));
     let op = Op::command([Bytes::from("vrestore"), key, value, version]);
-    machine.apply(AT, op.into());
+    machine.execute_alone(AT, op.into());
 }
 
 fn streamed(capture: Capture) -> Vec<u8> {
@@ -48,7 +48,7 @@ fn backup_capture_is_unaffected_by_later_writes() {
     let capture = machine.capture(Index(9));
     let before = streamed(capture.clone());
     put(&mut machine, "later", "v".into(), 1);
-    machine.apply(AT, Op::command(["del", "{x}7"]).into());
+    machine.execute_alone(AT, Op::command(["del", "{x}7"]).into());
     assert_eq!(streamed(capture), before);
     let (heading, pairs) = read(&before).unwrap();
     assert_eq!((heading.groups[0].index, heading.groups[0].keys), (9, 300));
@@ -161,7 +161,7 @@ fn backup_skips_incoming_shards_and_includes_frozen_outgoing_shards() {
     let configure = |machine: &mut Machine, number: u64, owners: [GroupId; 2]| {
         let groups = [one, two].map(|group| (group, vec![NodeId(1)])).into();
         let next = Arc::new(Configuration { splits: 0, number, owners: owners.to_vec(), groups });
-        machine.apply(AT, Command::Configure(next));
+        machine.execute_alone(AT, Command::Configure(next));
     };
     configure(&mut machine, 1, [one, two]);
     let keys: Vec<String> = (0..40).map(|number| format!("k{number}")).collect();
@@ -174,7 +174,7 @@ fn backup_skips_incoming_shards_and_includes_frozen_outgoing_shards() {
     assert_eq!(capture.owners, [2, 1]);
     let states: Vec<_> = capture.places.iter().map(|held| (held.state, held.number)).collect();
     assert_eq!(states, [(HeldAs::Leaving, 2), (HeldAs::Awaited, 2)]);
-    machine.apply(AT, Command::GiveUp { shard: ShardId(0), number: 2 });
+    machine.execute_alone(AT, Command::GiveUp { shard: ShardId(0), number: 2 });
     let capture = machine.capture(Index(8));
     assert_eq!(capture.places[0].state, HeldAs::GivenUp);
     let (_, pairs) = read(&streamed(capture)).unwrap();

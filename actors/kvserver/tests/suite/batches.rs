@@ -1,13 +1,12 @@
 //! Tests the batches of a sequencer: their replies, their cost and their limits.
 
 use quorate_kvserver::{
-    HashSlot, KvError, Machine, Op, Reply, Value,
-    internal::{Division, JoinError, KvMachine, anchor, divide},
+    Division, HashSlot, JoinError, KvError, Machine, Op, Reply, Value, anchor, divide,
 };
 use quorate_protocol::{GroupId, families::Families};
-use quorate_rsm::{Request, StateMachine, machine::Policy};
+use quorate_rsm::{Request, machine::Policy};
 use quorate_shardmaster::ShardId;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::loans::{Store, atomic, key, op};
@@ -234,9 +233,9 @@ fn reply_is_foreseen_once_all_groups_have_run_their_shares() {
     // The reservations, their reports, and the shares.
     assert!((0..6).all(|_| store.groups.deliver()));
     let reports = Vec::from_iter(store.groups.in_flight.iter().map(|(_, it)| it.clone()));
-    let machine = KvMachine::from(store.groups.groups[0].machine.clone());
+    let machine = store.groups.groups[0].machine.clone();
     let foresee = |chosen: [usize; 2]| {
-        let foreseen = KvMachine::foresee(&machine, chosen.iter().map(|at| &reports[*at]));
+        let foreseen = Machine::foresee(&machine, chosen.iter().map(|at| &reports[*at]));
         Vec::from_iter(foreseen.into_iter().map(|(caller, reply)| (caller.client_id, reply)))
     };
     assert!(store.groups.completed.is_empty());
@@ -271,7 +270,7 @@ fn report_enters_the_log_without_the_replies_that_its_entry_acknowledges() {
         request(0, 100, report),
     ];
     let before = quorate_protocol::encode(&batch[2].command).len();
-    KvMachine::omit_acknowledged(&store.groups.groups[0].machine.clone().into(), &mut batch);
+    Machine::omit_acknowledged(&store.groups.groups[0].machine, &mut batch);
     let [.., Request { command: report, .. }] = batch;
     assert!((500..550).contains(&(before - quorate_protocol::encode(&report).len())));
     store.groups.run(1, (0, 0, 0), report);
@@ -293,7 +292,7 @@ fn store_without_a_sequencer_runs_no_share() {
 fn full_disk_takes_only_shares_that_add_no_data() {
     let frees_room = |line| {
         let (transaction, _) = divided(&anchored(vec![op(line)], 0, 1), false);
-        KvMachine::frees_room(&transaction.into())
+        Machine::frees_room(&transaction.into())
     };
     assert_eq!(["set b:key 1", "del b:key"].map(frees_room), [false, true]);
 }

@@ -2,7 +2,7 @@
 
 use quorate_kvserver::{Machine, Value};
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::StateMachine;
+use quorate_rsm::{ReplicatedMachine, machine::Section};
 
 use super::log::{BEGAN, Log};
 
@@ -18,7 +18,7 @@ fn log() -> Log {
 /// Simulates a full outage of `ms`, followed by a restart from a snapshot.
 fn switch_off(log: &mut Log, ms: u64) {
     let mut restore = Machine::restore();
-    log.machine.snapshot().for_each(|bytes| restore.feed(&bytes).unwrap());
+    log.machine.snapshot(Section::Whole).for_each(|bytes| restore.feed(&bytes).unwrap());
     log.machine = restore.finish().unwrap();
     log.machine.on_feature_level(FeatureLevel::NEWEST);
     log.began += ms;
@@ -58,7 +58,7 @@ fn absolute_deadline_is_unchanged_by_downtime_while_its_ttl_shrinks() {
     assert_eq!(log.read(0, "pttl k"), Some(Value::Integer(1000)));
     log.entry(0, "set other v");
     assert_eq!(log.read(0, "pexpiretime k"), Some(Value::Integer(END as i64)));
-    assert_eq!(log.machine.due(), Some(1000));
+    assert_eq!(log.machine.signals().due, Some(1000));
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn setting_the_clock_back_revives_no_expired_key() {
     log.entry(0, "set other v");
     log.began -= HOUR;
     log.entry(0, "set other v");
-    assert_eq!(log.machine.size().0, 1);
+    assert_eq!(log.machine.statistics().size.0, 1);
 }
 
 /// Below level 2, the group may include replicas built from commit `008dd5c`, and all replicas must

@@ -1,10 +1,10 @@
 //! No short command makes a group's replicas take more memory than their nodes have.
 
 use bytes::Bytes;
-use quorate_kvserver::{Command, KvError, Machine, Op, RedisCall, Reply, Value, internal::chain};
+use quorate_kvserver::{Command, KvError, Machine, Op, RedisCall, Reply, Value, chain};
 use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_redis::Capacity;
-use quorate_rsm::{StateMachine, machine::NodeCapacity};
+use quorate_rsm::{ReplicatedMachine, machine::NodeCapacity};
 
 use crate::loans::{OWNERS, Store, atomic, checkpoint, op};
 
@@ -139,7 +139,7 @@ fn replies_that_multiply_their_input_are_refused_before_they_are_built() {
 #[test]
 fn script_of_an_older_log_is_undone_without_building_its_whole_reply() {
     let mut store = quorate_kvserver::Store::new();
-    store.set_level(FeatureLevel::FULL_BATCHES);
+    store.set_level(FeatureLevel(13));
     let tree =
         "redis.call('set','k',1) local t=string.rep('x',1000) for i=1,60 do t={t,t} end return t";
     assert!(is_error(

@@ -11,9 +11,12 @@ use std::{
 use quorate_kvserver::{Command, Machine, Need, Op, RedisCall, Reply, Value};
 use quorate_persistence::Scratch;
 use quorate_protocol::{FeatureLevel, NodeId, cold::MissingBlock};
-use quorate_rsm::{At, StateMachine, machine::ColdValues};
+use quorate_rsm::{
+    At, ReplicatedMachine,
+    machine::{ColdValues, Section},
+};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::{
@@ -187,7 +190,8 @@ fn cold_values_give_the_replies_and_snapshots_of_values_in_memory() {
             }
         }
         reads += cold.reads.load(Relaxed);
-        let [one, other] = [&cold.saved, &twin].map(|it| bytes_of(it.log.machine.snapshot()));
+        let [one, other] =
+            [&cold.saved, &twin].map(|it| bytes_of(it.log.machine.snapshot(Section::Whole)));
         assert!(one == other, "seed {seed}: the states differ");
         cold.saved.run("flushall");
         assert_eq!((cold.figure("cold_keys"), cold.figure("cold_bytes")), (0, 0));
@@ -336,7 +340,8 @@ fn large_collections_stay_within_their_memory_through_deltas_and_restarts() {
             cold.restart();
             twin.log.machine = twin.restored(3000);
         }
-        let (resident, all) = (cold.saved.log.machine.resident_bytes(), twin.log.machine.size().1);
+        let (resident, all) =
+            (cold.saved.log.machine.resident_bytes(), twin.log.machine.statistics().size.1);
         assert!(resident < 260_000 + all / 20, "round {round}: {resident} of {all} bytes");
     }
     let fields: String = (0..20_000).step_by(7).map(|n| format!(" f{n}")).collect();
@@ -418,11 +423,14 @@ fn state_without_checkpoints_spills_its_values_to_a_scratch_file() {
             }
         }
         let [spilled, mut plain] = saved;
-        assert!(bytes_of(spilled.log.machine.snapshot()) == bytes_of(plain.log.machine.snapshot()));
+        assert!(
+            bytes_of(spilled.log.machine.snapshot(Section::Whole))
+                == bytes_of(plain.log.machine.snapshot(Section::Whole))
+        );
         plain.save();
         plain.pager = Some(pager);
         for machine in [spilled.log.machine, plain.restored(5000)] {
-            assert!(machine.resident_bytes() < machine.size().1 / 8);
+            assert!(machine.resident_bytes() < machine.statistics().size.1 / 8);
         }
     }
 }
@@ -434,7 +442,8 @@ fn restore_refuses_a_hole_that_is_not_a_value() {
         write_all_types(&mut cold, 0..10 + 10 * round);
         cold.save();
     }
-    let (head, files) = (bytes_of(cold.saved.log.machine.head()), cold.files.lock().unwrap());
+    let (head, files) =
+        (bytes_of(cold.saved.log.machine.snapshot(Section::Head)), cold.files.lock().unwrap());
     assert!(cold.saved.deltas() > 0);
     for (image, content) in cold.saved.files.iter().cycle().take(2000) {
         let file = &files[&(image.part, image.index)];
@@ -561,7 +570,7 @@ fn group_with_values_on_disk_refuses_to_load_too_much_at_once() {
     assert_eq!(cold.saved.run("sort l alpha limit 0 1 store out"), Value::Integer(1));
     let machine = &mut cold.saved.log.machine;
     let at = At { index: machine.store().index(), time_ms: machine.store().time_ms() };
-    machine.apply(
+    machine.execute_alone(
         at,
         Command::Storage {
             node: NodeId(1),
@@ -579,50 +588,6 @@ fn group_with_values_on_disk_refuses_to_load_too_much_at_once() {
         assert!(cold.reads.load(Relaxed) <= reads_max, "{line}");
     }
     assert_eq!(cold.saved.run("llen out"), Value::Integer(1));
-}
-
-#[test]
-#[expect(deprecated, reason = "released programs may call it")]
-fn estimate_follows_the_reply_and_reads_nothing() {
-    let mut cold = Cold::with_pages(1000, 8192, 0);
-    for n in 0..100 {
-        for line in
-            ["rpush l $", "hset h @ $", "sadd s @$", "zadd z @ @$", "xadd x * f $", "append k $"]
-        {
-            cold.saved.run(&line.replace('@', &n.to_string()).replace('$', &".".repeat(10_000)));
-        }
-    }
-    let small = [
-        "lrange l 0 5",
-        "hget h 1",
-        "llen l",
-        "lrem l 0 a",
-        "sinter s none",
-        "xrange x - + count 3",
-    ];
-    let large = [
-        "lrange l 0 59",
-        "hvals h",
-        "smembers s",
-        "zrangebyscore z 20 80",
-        "xrange x - +",
-        "mget k k",
-        "dump s",
-        "lpop l 50",
-        "spop s 50",
-        "getdel k",
-    ];
-    for line in small.into_iter().chain(large) {
-        let op = cold.saved.log.call(line);
-        cold.reads.store(0, Relaxed);
-        let store = cold.saved.log.machine.store();
-        let noticed = Some(store.copied_bytes(op.call().unwrap()))
-            .filter(|it| store.expect_bytes(*it, false));
-        assert_eq!(cold.reads.load(Relaxed), 0, "{line}");
-        let bytes = cold.saved.run(line).weight();
-        let is_near = noticed.map(|noticed| bytes.abs_diff(noticed as usize) < bytes / 5);
-        assert_eq!(is_near, large.contains(&line).then_some(true), "{line}: {noticed:?}, {bytes}");
-    }
 }
 
 #[test]

@@ -8,8 +8,8 @@ use quorate_kvserver::{
     backup::{Decoder, Heading},
 };
 use quorate_protocol::{FeatureLevel, log::Index};
-use quorate_rsm::{At, StateMachine};
-use rand::{Rng, SeedableRng};
+use quorate_rsm::At;
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 fn machine() -> Machine {
@@ -21,7 +21,7 @@ fn machine() -> Machine {
 fn ask<W: AsRef<[u8]>>(machine: &mut Machine, words: &[W]) -> Value {
     let args = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
     let call = RedisCall { args, ..RedisCall::default() };
-    match machine.apply(At { index: Index(1), time_ms: 0 }, Op::Redis(call).into()) {
+    match machine.execute_alone(At { index: Index(1), time_ms: 0 }, Op::Redis(call).into()) {
         Reply::Redis(answer) => answer,
         reply => panic!("{reply:?}"),
     }

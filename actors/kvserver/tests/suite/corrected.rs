@@ -4,7 +4,6 @@
 use bytes::Bytes;
 use quorate_kvserver::{Op, RedisCall, Reply, Value};
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::StateMachine;
 
 use super::log::{BEGAN, Log};
 
@@ -80,7 +79,7 @@ fn command_fixes_take_effect_at_feature_level_2() {
 fn restore(log: &mut Log, key: &str, dumped: &[u8]) -> String {
     let args = [b"restore", key.as_bytes(), b"0", dumped].map(Bytes::copy_from_slice).to_vec();
     let call = RedisCall { args, unix_us: (BEGAN + log.at.time_ms) * 1000, ..RedisCall::default() };
-    match log.machine.apply(log.at, Op::Redis(call).into()) {
+    match log.machine.execute_alone(log.at, Op::Redis(call).into()) {
         Reply::Redis(answer) => text(&answer),
         other => panic!("{other:?}"),
     }

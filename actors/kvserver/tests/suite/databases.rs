@@ -3,7 +3,7 @@
 use quorate_kvserver::Value;
 use quorate_protocol::FeatureLevel;
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::deltas::{Saved, fill};
@@ -27,7 +27,7 @@ fn swaps_and_flushes_give_the_replies_of_the_former_level() {
     for seed in 0..sized(3, 20) {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let mut saved = Saved::new(FeatureLevel::NEWEST, 500);
-        let mut former = Saved::new(FeatureLevel::REPLY_BUDGET, 500);
+        let mut former = Saved::new(FeatureLevel(6), 500);
         for _ in 0..3000 {
             let line =
                 if rng.random_ratio(1, 150) { "flushdb" } else { lines.choose(rng).unwrap() };

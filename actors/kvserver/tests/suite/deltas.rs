@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use quorate_kvserver::{Machine, Value};
 use quorate_protocol::{FeatureLevel, cold::Pager, log::Index};
 use quorate_rsm::{
-    StateMachine, Writer,
-    machine::{self, Decoder, Image, OpenImage, Plan},
+    ReplicatedMachine, Writer,
+    machine::{self, Decoder, Image, OpenImage, Plan, Section},
 };
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::log::Log;
@@ -46,10 +46,10 @@ impl Saved {
         self.checkpoints += 1;
         (plan.allows_deltas, plan.tag, plan.bytes_max) = (true, self.checkpoints, self.image_bytes);
         plan.previous = self.files.keys().copied().collect();
-        plan.parts = machine.parts(self.image_bytes);
+        plan.parts = machine.layout(self.image_bytes).parts;
         plan.open = self.open.clone();
         machine.revise(&mut plan);
-        plan.resolve_parts(|part| machine.image(part));
+        plan.resolve_parts(|part| machine.snapshot(Section::Part(part)));
         plan.kept.sort();
         self.files.retain(|image, _| plan.kept.binary_search(image).is_ok());
         let kept = self.stored();
@@ -82,8 +82,8 @@ impl Saved {
         let mut images: Vec<Image> = self.files.keys().copied().collect();
         self.pager.iter().for_each(|pager| decoder.use_pager(pager.clone()));
         decoder.sort(&mut images);
-        decoder.set_marks(Index(0), &live.marks());
-        decoder.feed(&bytes_of(live.head())).unwrap();
+        decoder.set_marks(Index(0), &live.layout(u64::MAX).marks);
+        decoder.feed(&bytes_of(live.snapshot(Section::Head))).unwrap();
         for image in images {
             decoder.begin_part(image.part).unwrap();
             self.open
@@ -93,8 +93,14 @@ impl Saved {
         }
         let mut restored = decoder.finish().unwrap();
         restored.on_feature_level(live.store().level());
-        assert!(bytes_of(restored.snapshot()) == bytes_of(live.snapshot()), "the states differ");
-        assert_eq!((restored.size(), restored.due()), (live.size(), live.due()));
+        assert!(
+            bytes_of(restored.snapshot(Section::Whole)) == bytes_of(live.snapshot(Section::Whole)),
+            "the states differ"
+        );
+        assert_eq!(
+            (restored.statistics().size, restored.signals().due),
+            (live.statistics().size, live.signals().due)
+        );
         restored
     }
 }
@@ -213,7 +219,7 @@ fn checkpoints_write_a_bounded_multiple_of_the_changes_at_any_size() {
                 }
                 let last = saved.save();
                 written += last;
-                let parts = saved.log.machine.parts(saved.image_bytes);
+                let parts = saved.log.machine.layout(saved.image_bytes).parts;
                 let data: u64 = parts.iter().map(|part| part.bytes).sum();
                 let older = (saved.stored() - last) as u64;
                 assert!(2 * older <= 7 * data, "{changes:?}: {older} of {data}");
@@ -237,8 +243,8 @@ fn changed_once(level: FeatureLevel) -> Saved {
 
 #[test]
 fn no_delta_is_written_while_older_versions_may_read_it() {
-    assert_eq!(changed_once(FeatureLevel::GROWTH).deltas(), 0);
-    assert!(changed_once(FeatureLevel::ONE_STORE).deltas() > 0);
+    assert_eq!(changed_once(FeatureLevel(4)).deltas(), 0);
+    assert!(changed_once(FeatureLevel(5)).deltas() > 0);
 }
 
 #[test]
@@ -252,7 +258,7 @@ fn files_shrink_with_a_store_that_is_deleted_key_by_key() {
         }
     }
     assert!(saved.stored() < before / 5, "{} of {before} bytes are left", saved.stored());
-    assert!(saved.save() < before / 20 && saved.restored(100).size().0 == 100);
+    assert!(saved.save() < before / 20 && saved.restored(100).statistics().size.0 == 100);
 }
 
 #[test]

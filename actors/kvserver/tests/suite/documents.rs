@@ -2,9 +2,8 @@
 
 use quorate_kvserver::{Reply, Value};
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::StateMachine;
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::{
@@ -85,7 +84,7 @@ fn step(key: &str, rng: &mut ChaCha8Rng) -> String {
 
 /// Two stores with the same document: flat at level 10, and as a tree.
 fn both() -> [Saved; 2] {
-    [FeatureLevel::DOCUMENTS, FeatureLevel::NEWEST].map(|level| {
+    [FeatureLevel(10), FeatureLevel::NEWEST].map(|level| {
         let mut saved = Saved::new(level, 8192);
         assert_eq!(saved.run(&format!("json.set k $ {}", document(800))), Value::OK);
         saved

@@ -7,8 +7,8 @@ use quorate_protocol::{
     FeatureLevel,
     planted_bugs::{Bug, plant},
 };
-use quorate_rsm::StateMachine;
-use rand::{Rng, SeedableRng};
+use quorate_rsm::{ReplicatedMachine, machine::Section};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::log::{BEGAN, Log};
@@ -23,7 +23,7 @@ fn key_expires_exactly_at_its_deadline() {
     assert_eq!(log.entry(1099, "getex k"), Value::bulk("v"));
     assert_eq!(log.entry(1100, "getex k"), Value::Null);
     assert_eq!(log.entry(1100, "ttl k"), Value::Integer(-2));
-    assert_eq!(log.machine.size(), (0, 0), "nothing is left of it");
+    assert_eq!(log.machine.statistics().size, (0, 0), "nothing is left of it");
 }
 
 /// Replicas may disagree on whether a key has expired, so the log decides.
@@ -34,10 +34,10 @@ fn read_of_a_possibly_expired_key_goes_through_the_log() {
     log.entry(1000, "set {k}other v");
     assert_eq!(log.read(1100, "pttl k"), None);
     assert_eq!(log.read(1100, "ttl elsewhere"), Some(Value::Integer(-2)));
-    assert_eq!(log.machine.due(), Some(1100));
+    assert_eq!(log.machine.signals().due, Some(1100));
     log.entry(1100, "");
     assert_eq!(log.read(1100, "pttl k"), Some(Value::Integer(-2)));
-    assert_eq!(log.machine.due(), None);
+    assert_eq!(log.machine.signals().due, None);
 }
 
 #[test]
@@ -71,8 +71,8 @@ fn planted_store_bugs_are_detected() {
     let transaction = || {
         let mut log = Log::new();
         let ops = vec![log.call("set a 1"), log.call("set b 1")];
-        log.machine.apply(log.at, Op::Atomic { conditions: vec![], ops }.into());
-        log.machine.size().0
+        log.machine.execute_alone(log.at, Op::Atomic { conditions: vec![], ops }.into());
+        log.machine.statistics().size.0
     };
     assert_eq!((versions(), transaction()), (2, 2));
     if cfg!(debug_assertions) {
@@ -91,15 +91,15 @@ fn mass_key_expiry_runs_in_batches_and_exposes_no_expired_key() {
         log.entry(1, &format!("set key{key} v PX 50"));
     }
     log.entry(51, "");
-    assert_eq!((log.machine.size().0, log.machine.due()), (1500, Some(51)));
+    assert_eq!((log.machine.statistics().size.0, log.machine.signals().due), (1500, Some(51)));
     for key in 0..2500 {
         assert_eq!(log.read(51, &format!("ttl key{key}")), Some(Value::Integer(-2)));
-        if log.machine.due().is_none() {
+        if log.machine.signals().due.is_none() {
             break;
         }
         log.entry(51, "");
     }
-    assert_eq!(log.machine.size(), (0, 0));
+    assert_eq!(log.machine.statistics().size, (0, 0));
 }
 
 /// A naive model of Redis' expiry rules. Maps each key to its value and Unix expiry time.
@@ -174,13 +174,13 @@ fn key_expiry_matches_the_model_across_restarts() {
             let expected = model.run(BEGAN as i64 + now, &line);
             assert_eq!(log.entry(now as u64, &line), expected, "seed {seed} step {step}: {line}");
             if rng.random_range(0..40) == 0 {
-                let bytes: Vec<u8> = log.machine.snapshot().flatten().collect();
+                let bytes: Vec<u8> = log.machine.snapshot(Section::Whole).flatten().collect();
                 let mut restore = Machine::restore();
                 bytes.chunks(rng.random_range(1..99)).for_each(|part| restore.feed(part).unwrap());
                 let mut machine = restore.finish().unwrap();
                 machine.on_feature_level(FeatureLevel(1));
                 assert_eq!(machine.store(), log.machine.store());
-                assert_eq!(machine.snapshot().flatten().collect::<Vec<u8>>(), bytes);
+                assert_eq!(machine.snapshot(Section::Whole).flatten().collect::<Vec<u8>>(), bytes);
                 log.machine = machine;
                 // Pass the log time to the restored machine, as the rsm does before the next entry.
                 log.machine.on_time(log.at);

@@ -11,9 +11,9 @@ use quorate_protocol::{
     FeatureLevel,
     families::{Families, Pattern, Rule},
 };
-use quorate_rsm::{StateMachine, Verdict};
+use quorate_rsm::Verdict;
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_kvserver::{Machine, Op, RedisCall, Reply, Value};
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::StateMachine;
+use quorate_rsm::{ReplicatedMachine, machine::Section};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::log::{BEGAN, Log};
@@ -28,12 +28,12 @@ fn hash_field_expires_exactly_at_its_deadline() {
     assert_eq!(log.read(1049, "hpexpiretime h FIELDS 1 a"), Some(numbers([at])));
     assert_eq!(log.read(1049, "hexpiretime h FIELDS 1 a"), Some(numbers([(at + 999) / 1000])));
     assert_eq!(log.read(1050, "hget h a"), None, "a field seems due: the log decides");
-    assert_eq!(log.machine.due(), Some(1050));
+    assert_eq!(log.machine.signals().due, Some(1050));
     assert_eq!(log.entry(1050, "hlen h"), Value::Integer(1));
-    assert_eq!((log.version("h"), log.machine.due()), (4, Some(1100)));
+    assert_eq!((log.version("h"), log.machine.signals().due), (4, Some(1100)));
     log.entry(1100, "");
     assert_eq!(log.read(1100, "exists h"), Some(Value::Integer(0)), "nothing is left in it");
-    assert_eq!((log.machine.size(), log.machine.due()), ((0, 0), None));
+    assert_eq!((log.machine.statistics().size, log.machine.signals().due), ((0, 0), None));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn field_deadlines_survive_dump_and_restore_in_the_redis_format() {
     let restore = |log: &mut Log, key: &[u8], dumped: &[u8]| {
         let args = [b"restore", key, b"0", dumped].map(Bytes::copy_from_slice).to_vec();
         let call = RedisCall { args, unix_us: (BEGAN + 2) * 1000, ..RedisCall::default() };
-        match log.machine.apply(log.at, Op::Redis(call).into()) {
+        match log.machine.execute_alone(log.at, Op::Redis(call).into()) {
             Reply::Redis(answer) => answer,
             other => panic!("{other:?}"),
         }
@@ -141,13 +141,13 @@ fn mass_field_expiry_runs_in_batches_and_exposes_no_expired_field() {
         log.entry(1, &format!("hpexpire {name} 50 FIELDS 2500 {}", fields.join(" ")));
     }
     log.entry(51, "");
-    assert_eq!(log.machine.due(), Some(51), "a thousand are gone");
+    assert_eq!(log.machine.signals().due, Some(51), "a thousand are gone");
     for name in ["one", "other"] {
         assert_eq!(log.read(51, &format!("hget {name} 2499")), None);
         assert_eq!(log.entry(51, &format!("hsetnx {name} 2499 v")), Value::Integer(1));
         assert_eq!(log.read(51, &format!("hlen {name}")), Some(Value::Integer(501)));
     }
-    assert_eq!(log.machine.due(), None);
+    assert_eq!(log.machine.signals().due, None);
 }
 
 /// A naive model of Redis' rules. Maps each field to its value and expiry time.
@@ -216,14 +216,18 @@ fn field_expiry_matches_the_model_across_restarts() {
             let expected = model.run(now, &line);
             assert_eq!(log.entry(now as u64, &line), expected, "seed {seed} step {step}: {line}");
             let due = model.0.values().filter_map(|(_, end)| *end).min();
-            assert_eq!(log.machine.due(), due.map(|due| due as u64), "seed {seed} step {step}");
+            assert_eq!(
+                log.machine.signals().due,
+                due.map(|due| due as u64),
+                "seed {seed} step {step}"
+            );
             if rng.random_range(0..80) == 0 {
-                let bytes: Vec<u8> = log.machine.snapshot().flatten().collect();
+                let bytes: Vec<u8> = log.machine.snapshot(Section::Whole).flatten().collect();
                 let mut restore = Machine::restore();
                 bytes.chunks(rng.random_range(1..99)).for_each(|part| restore.feed(part).unwrap());
                 let mut machine = restore.finish().unwrap();
                 machine.on_feature_level(FeatureLevel(1));
-                assert_eq!(machine.snapshot().flatten().collect::<Vec<u8>>(), bytes);
+                assert_eq!(machine.snapshot(Section::Whole).flatten().collect::<Vec<u8>>(), bytes);
                 log.machine = machine;
                 // Pass the log time to the restored machine, as the rsm does before the next entry.
                 log.machine.on_time(log.at);

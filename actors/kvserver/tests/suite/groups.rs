@@ -8,7 +8,7 @@ use std::{
 
 use quorate_kvserver::{Command, Envelope, Machine, Peer, Reply};
 use quorate_protocol::{FeatureLevel, GroupId, NodeId, decode, encode, log::Index};
-use quorate_rsm::{At, Caller, Scopes, StateMachine, Verdict};
+use quorate_rsm::{At, Caller, ReplicatedMachine, Scopes, Verdict, machine::Policy};
 use quorate_shardmaster::Configuration;
 
 /// A command for the group with this number. Groups are numbered from 1.
@@ -45,7 +45,9 @@ impl Group {
         let command: Command = decode(&encode(&command)).expect("a command can be read back");
         let Group { machine, scopes, at, .. } = self;
         machine.on_time(*at);
-        if Machine::is_read(&command) && !machine.must_defer(&command) {
+        if Machine::is_read(&command)
+            && !<Machine as Policy<Machine>>::must_defer(machine, &command)
+        {
             machine.before_logged_read(&command);
             return machine.read(*at, &command).unwrap_or_else(|| machine.query(&command));
         }
@@ -57,7 +59,7 @@ impl Group {
         if let Some(Verdict::Replay(reply)) = verdict {
             return reply;
         }
-        let reply = machine.apply_for(*at, caller, command, scopes);
+        let reply = machine.execute(*at, caller, command, scopes);
         machine.take_garbage();
         // Client 0 stands for the group's own actors, which never repeat a serial.
         if client_id > 0 {
@@ -74,8 +76,8 @@ impl Group {
 
     /// Takes the messages of the applied commands.
     pub(crate) fn outbox(&mut self) -> Vec<Delivery> {
-        let outbox = self.machine.take_outbox().map(|outbox| outbox.downcast().expect("envelopes"));
-        self.deliveries(outbox.map(|outbox| *outbox).unwrap_or_default())
+        let outbox = self.machine.take_envelopes();
+        self.deliveries(outbox.unwrap_or_default())
     }
 
     /// Returns the messages that a relay would resend, and those that would abort operations.

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    ANSWER_BYTES_MAX, Command, Database, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, KvError,
-    Machine, Op, Reply, Store, VALUE_BYTES_MAX, Value, Version, Versioned, Watched, translated,
+    ANSWER_BYTES_MAX, Command, Database, Form, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, KvError,
+    Machine, Op, RedisCall, Reply, Store, VALUE_BYTES_MAX, Value, Version, Versioned, Watched,
+    translated,
 };
 use quorate_protocol::{FeatureLevel, decode, encode, log::Index};
-use quorate_rsm::{At, StateMachine};
+use quorate_rsm::{At, machine::Policy};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::Serialize;
 
@@ -420,7 +421,8 @@ fn random_op(rng: &mut ChaCha8Rng) -> Old {
                 .collect();
             Old::Atomic {
                 conditions,
-                ops: (0..rng.random_range(0..4)).map(|_| random_op(rng)).collect(),
+                // An empty one within another is the encoding of a bundle.
+                ops: (0..rng.random_range(1..4)).map(|_| random_op(rng)).collect(),
             }
         }
         14 => {
@@ -521,10 +523,16 @@ fn command_behaves_the_same_in_every_encoding() {
         for index in 1..=100 {
             let op = random_command(&mut rng);
             let apply = |(machine, level): &mut (Machine, FeatureLevel)| {
-                let mut command = Command::from(op.clone());
-                Machine::enter_log(&mut command, *level);
+                let mut call = op.call().expect("it is a command").clone();
+                // The oldest encoding lets VRESTORE set version 0.
+                call.form = match level.0 {
+                    1 if call.args[0] == "vrestore" => Form::Named,
+                    1 => Form::Old,
+                    _ => Form::Numbered,
+                };
+                let command = Command::from(Op::Redis(call));
                 let command = decode(&encode(&command)).expect("it was just written");
-                let reply = machine.apply(At { index: Index(index), time_ms: 5 }, command);
+                let reply = machine.execute_alone(At { index: Index(index), time_ms: 5 }, command);
                 translated(&op, reply)
             };
             let answers = (apply(&mut old), apply(&mut new));
@@ -537,9 +545,10 @@ fn command_behaves_the_same_in_every_encoding() {
 
 #[test]
 fn log_stores_a_command_by_number_instead_of_by_name() {
-    let mut command = Command::from(Op::command(["SET", "color", "red"]));
+    let call = Op::command(["SET", "color", "red"]).call().unwrap().clone();
+    let mut command = Command::from(Op::Redis(RedisCall { form: Form::Named, ..call }));
     let by_name = encode(&command).len();
-    Machine::enter_log(&mut command, FeatureLevel(2));
+    Machine::enter_log(&mut command, FeatureLevel::NEWEST);
     let written = encode(&command);
     assert!(written.len() < by_name, "{} bytes, not {by_name}", written.len());
     assert!(!written.to_ascii_lowercase().windows(3).any(|name| name == b"set"));

@@ -2,7 +2,7 @@
 
 use quorate_kvserver::{Command, EvictionPolicy, KvError, Machine, Op, Reply, Value};
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::StateMachine;
+use quorate_rsm::{ReplicatedMachine, machine::Section};
 
 use super::log::Log;
 
@@ -26,7 +26,7 @@ fn set(log: &mut Log, key: u64, seconds: Option<u64>) {
 fn make_room(log: &mut Log) -> u64 {
     let mut gone = 0;
     while let Some(command) = log.machine.initiative(log.at.index.0 + gone) {
-        match log.machine.apply(log.at, command) {
+        match log.machine.execute_alone(log.at, command) {
             Reply::Count(count) if count > 0 => gone += count,
             other => panic!("{other:?}"),
         }
@@ -52,7 +52,7 @@ fn noeviction_refuses_allocating_writes_until_memory_is_freed() {
         let command = log.call(line).into();
         // No early refusal: a retry of the write that filled the store must get its cached reply.
         assert_eq!(log.machine.refusal(&command), None, "{line}");
-        log.machine.clone().apply(log.at, command) == Reply::Error(KvError::OutOfMemory)
+        log.machine.clone().execute_alone(log.at, command) == Reply::Error(KvError::OutOfMemory)
     };
     for line in ["set a 1", "append 00001 1", "incr a", "copy 00001 b", "setbit a 1 1"] {
         assert!(refused(&log, line), "{line}");
@@ -62,7 +62,7 @@ fn noeviction_refuses_allocating_writes_until_memory_is_freed() {
     }
     let mut eval = |script: &str| {
         let op = log.call_of(["eval", script, "1", "00001"]);
-        log.machine.apply(log.at, op.into())
+        log.machine.execute_alone(log.at, op.into())
     };
     let oom = "OOM command not allowed when used memory > 'maxmemory'.";
     for (script, answer) in [
@@ -97,10 +97,10 @@ fn eviction_follows_the_maxmemory_policy() {
                 log.read(1, &read);
             }
             make_room(&mut log);
-            let (keys, bytes) = log.machine.size();
+            let (keys, bytes) = log.machine.statistics().size;
             assert!(bytes + keys * 60 <= PAIRS * PAIR_BYTES, "{policy:?}");
         }
-        assert_eq!(log.machine.size().0, PAIRS, "{policy:?}: no more than needed went");
+        assert_eq!(log.machine.statistics().size.0, PAIRS, "{policy:?}: no more than needed went");
         let (used, lasting) = (there(&log, 0..PAIRS / 10), there(&log, PAIRS / 10..PAIRS / 5));
         let is_random = policy.name().ends_with("random");
         assert_eq!(used < 190, is_random, "{policy:?}: {used} of 200 that were used are left");
@@ -113,7 +113,7 @@ fn volatile_policy_returns_oom_once_no_key_has_a_deadline() {
     let mut log = limited(10, "volatile-lru");
     set(&mut log, 99, Some(5));
     (0..11).for_each(|key| set(&mut log, key, None));
-    let answer = |log: &Log| log.machine.clone().apply(log.at, log.call("set a 1").into());
+    let answer = |log: &Log| log.machine.clone().execute_alone(log.at, log.call("set a 1").into());
     assert_eq!(answer(&log), Reply::Redis(Value::OK), "there is one that may go");
     assert_eq!((make_room(&mut log), there(&log, 99..100)), (1, 0));
     assert_eq!(answer(&log), Reply::Error(KvError::OutOfMemory));
@@ -127,14 +127,14 @@ fn eviction_spares_a_key_modified_since_it_was_selected() {
     assert_eq!(chosen.len(), 2);
     let changed = std::str::from_utf8(&chosen[0].key).unwrap().parse().unwrap();
     set(&mut log, changed, None);
-    assert_eq!(log.machine.apply(log.at, Command::Evict(chosen)), Reply::Count(1));
+    assert_eq!(log.machine.execute_alone(log.at, Command::Evict(chosen)), Reply::Count(1));
     assert_eq!(there(&log, changed..changed + 1), 1);
 }
 
 #[test]
 fn snapshot_preserves_the_memory_limit_and_policy() {
     let log = limited(5, "volatile-ttl");
-    let snapshot: Vec<u8> = log.machine.snapshot().flatten().collect();
+    let snapshot: Vec<u8> = log.machine.snapshot(Section::Whole).flatten().collect();
     for size in [1, 13, 1000] {
         let mut restore = Machine::restore();
         snapshot.chunks(size).for_each(|chunk| restore.feed(chunk).unwrap());
@@ -163,7 +163,7 @@ fn object_freq_is_answered_locally_and_refused_through_the_log() {
     assert_eq!(frequency(&log, "none"), Some(Value::Null));
     // The reply would differ between replicas.
     let ops = vec![log.call("object freq hot")];
-    let reply = log.machine.apply(log.at, Op::Atomic { conditions: vec![], ops }.into());
+    let reply = log.machine.execute_alone(log.at, Op::Atomic { conditions: vec![], ops }.into());
     let Reply::Each(replies) = reply else { panic!("{reply:?}") };
     assert!(matches!(replies[..], [Reply::Redis(Value::Error(_))]), "{replies:?}");
 }

@@ -6,7 +6,10 @@ use quorate_kvserver::{
     RedisCall, Reply, Value,
 };
 use quorate_protocol::{FeatureLevel, GroupId};
-use quorate_rsm::StateMachine;
+use quorate_rsm::{
+    ReplicatedMachine,
+    machine::{Policy, Section},
+};
 use quorate_shardmaster::ShardId;
 
 use crate::groups::{Groups, configuration};
@@ -22,7 +25,7 @@ pub(crate) fn key(shard: usize, name: &str) -> String {
 }
 
 pub(crate) fn checkpoint(machine: &Machine) -> Vec<u8> {
-    machine.snapshot().flatten().collect()
+    machine.snapshot(Section::Whole).flatten().collect()
 }
 
 /// Parses a command. The prefixes `a:`, `b:` and `c:` select keys of the three groups.
@@ -214,6 +217,15 @@ fn writes_to_a_lent_key_wait_in_order_while_other_keys_proceed() {
         Reply::Redis(Value::Integer(3)),
         "a retry gets the reply"
     );
+}
+
+#[cfg(debug_assertions)]
+#[test]
+#[should_panic(expected = "it follows a deferred write of its client")]
+fn planted_bug_that_lets_a_write_overtake_a_deferred_one_is_detected() {
+    use quorate_protocol::planted_bugs::{Bug, plant};
+    plant(Some(Bug::DeferredWriteOvertaken));
+    writes_to_a_lent_key_wait_in_order_while_other_keys_proceed();
 }
 
 #[test]
@@ -422,7 +434,7 @@ fn cross_shard_operations_need_the_feature_level_in_all_groups() {
     assert_eq!(store.run(op("rename a:key b:key")), Reply::Error(KvError::CrossShard));
     let strayed = store.ask("eval return~redis.call('get',ARGV[1]) 1 a:key b:key");
     assert!(format!("{strayed:?}").contains("non local key"), "{strayed:?}");
-    store.groups.group(3).machine.on_feature_level(Op::LOANS);
+    store.groups.group(3).machine.on_feature_level(FeatureLevel(3));
     let greetings = store.groups.group(3).outbox();
     store.groups.in_flight.extend(greetings);
     store.groups.deliver_all();

@@ -13,7 +13,7 @@ use quorate_protocol::{
     families::{Families, Pattern, Rule},
     planted_bugs::{Bug, is_planted, plant},
 };
-use quorate_rsm::StateMachine;
+use quorate_rsm::ReplicatedMachine;
 use quorate_shardmaster::ShardId;
 use quorate_test_support::size::sized;
 
@@ -340,7 +340,7 @@ fn worlds() -> [(&'static str, World); 21] {
             "remote calls",
             World {
                 large_keys: &[0, 1],
-                level: FeatureLevel::ONE_STORE,
+                level: FeatureLevel(5),
                 ..world(vec![append(1, &[0, 1]), append(2, &[1])])
             },
         ),
@@ -429,10 +429,10 @@ fn loan_model_detects_planted_bugs() {
 #[test]
 #[cfg(debug_assertions)]
 fn loan_model_detects_planted_bugs_in_batches() {
-    use quorate_protocol::internal::{Flaw, plant_flaw};
+    use quorate_protocol::planted_bugs::{Bug, plant};
     let in_part = "a read sees an operation in part, twice, or against its outcome";
-    for flaw in [Flaw::PartsRunTwice, Flaw::KeysNotHeld] {
-        plant_flaw(Some(flaw));
-        assert_eq!(explore(&worlds()[14].1, states_max(STATES)), Err(in_part), "{flaw:?}");
+    for bug in [Bug::PartsRunTwice, Bug::KeysNotHeld] {
+        plant(Some(bug));
+        assert_eq!(explore(&worlds()[14].1, states_max(STATES)), Err(in_part), "{bug:?}");
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_kvserver::{Machine, Op, RedisCall, Reply, Value, commands};
 use quorate_protocol::{FeatureLevel, log::Index};
-use quorate_rsm::{At, StateMachine};
+use quorate_rsm::At;
 
 /// Unix time at the start of the test log.
 pub(crate) const BEGAN: u64 = 1_700_000_000_000;
@@ -49,7 +49,7 @@ impl Log {
                 self.machine.before_logged_read(&read);
                 self.machine.read(self.at, &read).expect("the log has decided")
             }
-            false => self.machine.apply(self.at, op.into()),
+            false => self.machine.execute_alone(self.at, op.into()),
         };
         match reply {
             Reply::Redis(value) => value,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use quorate_kvserver::{Command, Reply, Value};
-use quorate_rsm::{StateMachine, machine::ColdValues};
+use quorate_rsm::machine::ColdValues;
 use quorate_shardmaster::ShardId;
 
 use crate::{

@@ -2,7 +2,10 @@
 
 use quorate_kvserver::{KvError, Machine, Need, Op, Reply, Value};
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::{StateMachine, machine::ColdValues};
+use quorate_rsm::{
+    ReplicatedMachine,
+    machine::{ColdValues, Policy},
+};
 
 use crate::loans::{Store, atomic, checkpoint, on_disk, op};
 
@@ -15,11 +18,7 @@ fn is_refused(reply: &Reply) -> bool {
 }
 
 fn at_level_5(mut store: Store) -> Store {
-    store
-        .groups
-        .groups
-        .iter_mut()
-        .for_each(|it| it.machine.on_feature_level(FeatureLevel::ONE_STORE));
+    store.groups.groups.iter_mut().for_each(|it| it.machine.on_feature_level(FeatureLevel(5)));
     store
 }
 
@@ -351,8 +350,9 @@ fn only_large_values_for_a_read_of_several_groups_get_a_size_notice() {
     store.ask("set a:short x");
     let fetch = |line| Op::Fetch { call: op(line).call().unwrap().clone(), need: Need::Whole };
     let notices = [fetch("mget a:long"), fetch("mget a:short"), op("mget a:long")].map(|op| {
-        let notice = store.groups.group(1).machine.size_notice(&op.into(), false);
-        notice.and_then(|it| it.noticed_size()).map(|bytes| bytes / 1_000_000)
+        let notice = store.groups.group(1).machine.size_notice(&op.into())?;
+        let Reply::Size(bytes) = notice else { panic!("{notice:?}") };
+        Some(bytes / 1_000_000)
     });
     assert_eq!(notices, [Some(1), None, None]);
 }

@@ -2,10 +2,9 @@
 
 use quorate_kvserver::{Chunk, Command, Reply, Value};
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::StateMachine;
 use quorate_shardmaster::ShardId;
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::{

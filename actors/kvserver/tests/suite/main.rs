@@ -27,6 +27,7 @@ mod long_strings;
 mod neighbours;
 mod once;
 mod parts;
+mod pinned;
 mod remote_calls;
 mod rescue;
 mod rounds;

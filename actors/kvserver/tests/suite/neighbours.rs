@@ -1,7 +1,6 @@
 //! A group shares the memory limit with the other groups of its nodes.
 
 use quorate_kvserver::{Command, Neighbours, Reply, Value};
-use quorate_rsm::StateMachine;
 
 use crate::{groups::Groups, loans::op};
 

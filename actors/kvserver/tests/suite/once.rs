@@ -5,7 +5,7 @@ use quorate_kvserver::{
     commands::errors::NOT_AN_INTEGER,
 };
 use quorate_protocol::{FeatureLevel, log::Index};
-use quorate_rsm::{At, EXPIRY_MS, Scopes, StateMachine};
+use quorate_rsm::{At, Caller, EXPIRY_MS, Scopes};
 
 struct Group {
     machine: Machine,
@@ -23,7 +23,9 @@ impl Group {
     fn once(&mut self, client_id: u64, serial: u64, op: Op) -> Reply {
         let at = At { index: Index(1), time_ms: self.time_ms };
         let op = Op::Once { client_id, serial, op: Box::new(op) };
-        self.machine.apply_among(at, op.into(), &mut self.scopes)
+        let command = op.into();
+        let caller = Caller { scope: self.machine.scope(&command), ..Caller::default() };
+        self.machine.execute(at, caller, command, &mut self.scopes)
     }
 }
 

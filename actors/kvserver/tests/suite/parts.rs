@@ -6,10 +6,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use quorate_kvserver::{Command, Machine, Op};
 use quorate_protocol::{GroupId, NodeId, log::Index};
-use quorate_rsm::{At, Part, StateMachine};
+use quorate_rsm::{At, Part, ReplicatedMachine, machine::Section};
 use quorate_shardmaster::Configuration;
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 fn bytes_of(writer: quorate_rsm::Writer) -> Vec<u8> {
@@ -19,18 +19,18 @@ fn bytes_of(writer: quorate_rsm::Writer) -> Vec<u8> {
 /// Restores a copy of `machine` from its images, or from one snapshot if `inline` is set.
 fn restored(machine: &Machine, bytes_max: u64, inline: bool) -> Machine {
     let mut restore = Machine::restore();
-    restore.marked(Index(0), &machine.marks());
+    restore.set_marks(Index(0), &machine.layout(u64::MAX).marks);
     if inline {
-        restore.feed(&bytes_of(machine.snapshot())).unwrap();
+        restore.feed(&bytes_of(machine.snapshot(Section::Whole))).unwrap();
         return restore.finish().unwrap();
     }
-    restore.feed(&bytes_of(machine.head())).unwrap();
-    let mut parts = machine.parts(bytes_max);
+    restore.feed(&bytes_of(machine.snapshot(Section::Head))).unwrap();
+    let mut parts = machine.layout(bytes_max).parts;
     // Use the order of a manifest.
     parts.sort_by_key(|part| part.number);
     for part in parts {
-        restore.image(part.number).unwrap();
-        let image = bytes_of(machine.image(part.number));
+        restore.begin_part(part.number).unwrap();
+        let image = bytes_of(machine.snapshot(Section::Part(part.number)));
         assert_eq!(image.len() as u64, part.bytes);
         image.chunks(97).for_each(|chunk| restore.feed(chunk).unwrap());
     }
@@ -83,19 +83,19 @@ fn images_with_the_same_name_are_identical_on_every_replica() {
             let at = At { index: Index(index), time_ms: index };
             let asked = |machine: &mut Machine| match machine.refusal(&command) {
                 Some(refusal) => refusal,
-                None => machine.apply(at, command.clone()),
+                None => machine.execute_alone(at, command.clone()),
             };
             let replies: Vec<_> = replicas.iter_mut().map(asked).collect();
             assert!(replies.iter().all(|reply| *reply == replies[0]));
             if rng.random_range(0..25) > 0 {
                 continue;
             }
-            let parts: Vec<Part> = replicas[0].parts(bytes_max);
+            let parts: Vec<Part> = replicas[0].layout(bytes_max).parts;
             for machine in &replicas {
-                assert_eq!(machine.parts(bytes_max), parts, "seed {seed}, index {index}");
-                assert_eq!(machine.marks(), replicas[0].marks());
+                assert_eq!(machine.layout(bytes_max).parts, parts, "seed {seed}, index {index}");
+                assert_eq!(machine.layout(u64::MAX).marks, replicas[0].layout(u64::MAX).marks);
                 for part in &parts {
-                    let image = bytes_of(machine.image(part.number));
+                    let image = bytes_of(machine.snapshot(Section::Part(part.number)));
                     let known = images.entry((part.number, part.changed));
                     let known = known.or_insert_with(|| image.clone());
                     assert!(*known == image, "seed {seed}: {part:?} holds something else");
@@ -125,26 +125,26 @@ fn replica_restored_from_format_4_never_reuses_an_image_name() {
         let mut late: Option<Machine> = None;
         for index in 1..=300 {
             let (at, command) = (At { index: Index(index), time_ms: 0 }, op(&mut rng));
-            machine.apply(at, command.clone());
+            machine.execute_alone(at, command.clone());
             if let Some(late) = &mut late {
-                late.apply(at, command);
+                late.execute_alone(at, command);
             } else if index == 100 + seed {
                 let mut restore = Machine::restore();
-                restore.marked(Index(index), &[]);
-                restore.feed(&bytes_of(machine.snapshot())).unwrap();
+                restore.set_marks(Index(index), &[]);
+                restore.feed(&bytes_of(machine.snapshot(Section::Whole))).unwrap();
                 late = Some(restore.finish().unwrap());
             }
             // A checkpoint may follow any entry.
             for machine in [Some(&machine), late.as_ref()].into_iter().flatten() {
-                for Part { number, changed, .. } in machine.parts(1000) {
-                    let image = bytes_of(machine.image(number));
+                for Part { number, changed, .. } in machine.layout(1000).parts {
+                    let image = bytes_of(machine.snapshot(Section::Part(number)));
                     let known = images.entry((number, changed)).or_insert_with(|| image.clone());
                     assert!(*known == image, "seed {seed}: {number} of {changed:?}");
                 }
             }
             if let Some(late) = &late {
                 assert_eq!(late.store(), machine.store());
-                match late.parts(1000) == machine.parts(1000) {
+                match late.layout(1000).parts == machine.layout(1000).parts {
                     true => same += 1,
                     false => others += 1,
                 }
@@ -160,41 +160,42 @@ fn write_changes_only_the_snapshot_part_of_its_key() {
     let put =
         |key: String| Command::Op(Op::command([b"set".to_vec(), key.into_bytes(), vec![7; 100]]));
     for index in 1..=4000 {
-        machine.apply(At { index: Index(index), time_ms: 0 }, put(format!("key{index}")));
+        machine.execute_alone(At { index: Index(index), time_ms: 0 }, put(format!("key{index}")));
     }
-    let before = machine.parts(10_000);
+    let before = machine.layout(10_000).parts;
     assert!(before.len() > 40, "{} parts", before.len());
     let at = |index| At { index: Index(index), time_ms: 0 };
-    machine.apply(at(4001), put("key7".into()));
+    machine.execute_alone(at(4001), put("key7".into()));
     // Deleting an absent key changes nothing, and neither does a failed command.
-    machine.apply(at(4002), Command::Op(Op::command(["del", "nothing"])));
-    machine.apply(at(4003), Command::Op(Op::command(["incr", "key9"])));
-    let after = machine.parts(10_000);
+    machine.execute_alone(at(4002), Command::Op(Op::command(["del", "nothing"])));
+    machine.execute_alone(at(4003), Command::Op(Op::command(["incr", "key9"])));
+    let after = machine.layout(10_000).parts;
     assert_eq!(before.len(), after.len());
     let changed: Vec<_> = before.iter().zip(&after).filter(|(one, other)| one != other).collect();
     assert_eq!(changed.len(), 1);
     assert_eq!(changed[0].1.changed, Index(4001));
-    assert_eq!(machine.parts(u64::MAX).len(), 1, "a part that holds everything");
+    assert_eq!(machine.layout(u64::MAX).parts.len(), 1, "a part that holds everything");
 }
 
 #[test]
 fn restore_rejects_an_inconsistent_set_of_parts() {
     let mut machine = Machine::whole();
     let put = Op::command(["set", "foo", "bar"]);
-    machine.apply(At { index: Index(1), time_ms: 0 }, Command::Op(put));
-    let (head, all) = (bytes_of(machine.head()), bytes_of(machine.snapshot()));
-    let image = bytes_of(machine.image(1));
+    machine.execute_alone(At { index: Index(1), time_ms: 0 }, Command::Op(put));
+    let (head, all) =
+        (bytes_of(machine.snapshot(Section::Head)), bytes_of(machine.snapshot(Section::Whole)));
+    let image = bytes_of(machine.snapshot(Section::Part(1)));
     let restore = |begin: &[u8], parts: &[u32], content: &[u8]| {
         let mut restore = Machine::restore();
         restore.feed(begin)?;
         for part in parts {
-            restore.image(*part)?;
+            restore.begin_part(*part)?;
             restore.feed(content)?;
         }
-        restore.finish().map(|machine| machine.size())
+        restore.finish().map(|machine| machine.statistics().size)
     };
-    assert_eq!(restore(&head, &[1], &image), Ok((1, 6)));
-    assert_eq!(restore(&head, &[3], &image), Ok((1, 6)), "slot 12182 is in the upper half");
+    assert_eq!(restore(&head, &[1], &image).unwrap(), (1, 6));
+    assert_eq!(restore(&head, &[3], &image).unwrap(), (1, 6), "slot 12182 is in the upper half");
     for (begin, parts, content) in [
         (&head, &[2][..], &image),
         (&head, &[1, 1], &image),
@@ -208,7 +209,7 @@ fn restore_rejects_an_inconsistent_set_of_parts() {
         assert!(restore(begin, parts, content).is_err(), "{parts:?} of {} bytes", content.len());
     }
     let mut strange = Machine::restore();
-    strange.marked(Index(0), &[(256, Index(3))]);
+    strange.set_marks(Index(0), &[(256, Index(3))]);
     strange.feed(&all).unwrap();
     assert!(strange.finish().is_err(), "a mark of a unit that there is not");
 }

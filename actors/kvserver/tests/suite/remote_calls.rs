@@ -2,7 +2,7 @@
 
 use quorate_kvserver::{KvError, Machine, Op, Reply, Value};
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::StateMachine;
+use quorate_rsm::{ReplicatedMachine, machine::Input};
 
 use crate::loans::{Store, atomic, checkpoint, key, op};
 
@@ -185,7 +185,7 @@ fn remote_calls_are_committed_although_their_key_expires_and_its_group_restarts(
         let Reply::Each(replies) = until_committed(&mut store, op) else { panic!("no replies") };
         assert_eq!(replies[2], Reply::Redis(Value::bulk("item0")));
         store.pass(2000);
-        let (group, keys) = (store.groups.group(2), Machine::size);
+        let (group, keys) = (store.groups.group(2), |machine: &Machine| machine.statistics().size);
         let before = keys(&group.machine).0;
         group.machine.on_time(group.at);
         assert_eq!(keys(&group.machine).0, before - 1, "the list has expired");
@@ -225,10 +225,9 @@ fn aborted_operation_leaves_no_trace_of_its_tried_calls() {
 #[test]
 fn lender_reports_the_events_of_remote_calls_once() {
     let mut store = filled(5000);
-    store.groups.group(2).machine.note_changes(true);
+    store.groups.group(2).machine.on_input(Input::Listener(true), &mut Default::default());
     store.ask("lmove a:list b:list left left");
     let changes = store.groups.group(2).machine.take_changes().expect("changes");
-    let changes: quorate_kvserver::Changes = *changes.downcast().expect("changes of keys");
     let named = changes.events.into_iter().filter(|event| !event.name.is_empty());
     let named: Vec<_> = named.map(|event| (event.key, event.name)).collect();
     assert_eq!(named, [(key(1, "list").into(), "lpush")]);

@@ -1,7 +1,6 @@
 //! Tests the recovery of groups that have stopped in the middle of operations on several groups.
 
 use quorate_kvserver::{Machine, Op, Reply, Value};
-use quorate_rsm::StateMachine;
 
 use crate::{
     groups::Groups,

@@ -13,9 +13,12 @@ use quorate_protocol::{
     FeatureLevel, GroupId, encode,
     planted_bugs::{Bug, plant},
 };
-use quorate_rsm::{Sessions, StateMachine, machine::ColdValues};
+use quorate_rsm::{
+    ReplicatedMachine, Sessions,
+    machine::{ColdValues, Section},
+};
 use quorate_shardmaster::ShardId;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -55,7 +58,7 @@ fn restarted(group: &Group) -> Group {
 }
 
 fn snapshot(group: &Group) -> Vec<u8> {
-    group.machine.snapshot().flatten().collect()
+    group.machine.snapshot(Section::Whole).flatten().collect()
 }
 
 fn moving(group: &Group) -> Option<Moving> {
@@ -354,13 +357,11 @@ fn small_shard_moves_without_copy_rounds_as_in_older_versions() {
 }
 
 #[test]
-fn incremental_shard_copy_needs_its_feature_level() {
+fn log_of_an_old_level_still_refuses_a_copy_round() {
     let mut scene = Move::new(0);
     scene.fill(3);
-    let round = Command::Round { shard: SHARD, number: NUMBER, round: 1, bytes_max: 0 };
-    assert_eq!(Machine::needs(&round).map(|(level, _)| level), Some(FeatureLevel::GROWTH));
     let chunk = scene.next_chunk(1000);
-    scene.groups.group(NEW).machine.on_feature_level(Op::LOANS);
+    scene.groups.group(NEW).machine.on_feature_level(FeatureLevel(3));
     assert!(!scene.receive(&chunk), "an older replica could not read it");
     assert!(quorate_protocol::decode::<Chunk>(&chunk.encode()).is_err());
 }

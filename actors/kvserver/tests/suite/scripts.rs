@@ -6,13 +6,13 @@ use quorate_protocol::{
     FeatureLevel, GroupId, decode, encode,
     planted_bugs::{Bug, plant},
 };
-use quorate_rsm::StateMachine;
+use quorate_rsm::{ReplicatedMachine, machine::Policy};
 
 use super::{deltas::Saved, log::Log};
 
 /// Applies operations atomically.
 fn atomic(log: &mut Log, ops: Vec<Op>) -> Vec<Value> {
-    match log.machine.apply(log.at, Op::Atomic { conditions: vec![], ops }.into()) {
+    match log.machine.execute_alone(log.at, Op::Atomic { conditions: vec![], ops }.into()) {
         Reply::Each(replies) => replies
             .into_iter()
             .map(|reply| match reply {
@@ -83,7 +83,7 @@ fn script_without_declared_keys_cannot_access_keys_in_a_sharded_store() {
     let ops = vec![log.call_of(["eval", "return redis.call('set', 'a', 1)", "0"])];
     let answers = atomic(&mut log, ops);
     assert!(error_of(&answers[0]).contains("non local key"), "{answers:?}");
-    assert_eq!(log.machine.size(), (0, 0));
+    assert_eq!(log.machine.statistics().size, (0, 0));
 }
 
 /// Nodes of the former version may hold replicas of a group below feature level 2.
@@ -145,7 +145,7 @@ fn script_text_enters_the_log_once_and_outlasts_a_checkpoint() {
     let call = |log: &Log, name: usize| -> Command {
         let script = format!("--{name:020000}\nreturn redis.call('incr', KEYS[1])");
         let mut command = log.call_of(["eval", &script, "1", "k"]).into();
-        log.machine.abbreviate(&mut command);
+        <Machine as Policy<_>>::abbreviate(&log.machine, &mut command);
         command
     };
     let mut sizes = vec![];
@@ -155,15 +155,18 @@ fn script_text_enters_the_log_once_and_outlasts_a_checkpoint() {
         saved.save();
         saved.log.machine = saved.restored(1000);
         saved.run("");
-        let reply = saved.log.machine.apply(saved.log.at, decode(&logged).unwrap());
+        let reply = saved.log.machine.execute_alone(saved.log.at, decode(&logged).unwrap());
         assert_eq!(reply, Reply::Redis(Value::Integer(count)));
     }
     assert!(sizes[0] > 20_000 && sizes[1] < 150 && sizes[2] < 150, "{sizes:?}");
     // A call that outlasts its text is sent again, with the text.
     let (late, log) = (call(&saved.log, 0), &mut saved.log);
-    assert!(log.machine.can_expand(&late));
-    (1..300).for_each(|name| _ = log.machine.apply(log.at, call(log, name)));
-    assert!(!log.machine.can_expand(&late) && encode(&call(log, 0)).len() > 20_000);
+    assert!(<Machine as Policy<_>>::can_expand(&log.machine, &late));
+    (1..300).for_each(|name| _ = log.machine.execute_alone(log.at, call(log, name)));
+    assert!(
+        !<Machine as Policy<_>>::can_expand(&log.machine, &late)
+            && encode(&call(log, 0)).len() > 20_000
+    );
 }
 
 #[test]

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Database, HASH_SLOT_COUNT, RedisCall, Store, Value, commands,
-    internal::{Probing, Progress},
+    Database, HASH_SLOT_COUNT, Probing, Progress, RedisCall, Store, Value, commands,
 };
 use quorate_protocol::{FeatureLevel, log::Index};
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 /// Words, each with its stem.

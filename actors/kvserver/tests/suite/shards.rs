@@ -9,10 +9,10 @@ use quorate_kvserver::{
     Value, View,
 };
 use quorate_protocol::{GroupId, NodeId, log::Index};
-use quorate_rsm::{At, Scopes, SessionImage, StateMachine, Verdict};
+use quorate_rsm::{At, Caller, ReplicatedMachine, Scopes, SessionImage, Verdict, machine::Section};
 use quorate_shardmaster::{Configuration, ShardId};
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 const A: GroupId = GroupId(100);
@@ -69,7 +69,8 @@ impl Replica {
         if let Some(refusal) = self.machine.refusal(&command) {
             return refusal;
         }
-        self.machine.apply_among(at, command, &mut self.scopes)
+        let caller = Caller { scope: self.machine.scope(&command), ..Caller::default() };
+        self.machine.execute(at, caller, command, &mut self.scopes)
     }
 
     /// Applies a client's command and caches the reply.
@@ -158,7 +159,7 @@ impl Replica {
     }
 
     fn bytes(&self) -> Vec<u8> {
-        self.machine.snapshot().flatten().collect()
+        self.machine.snapshot(Section::Whole).flatten().collect()
     }
 
     /// Returns a shard's encoded client sessions.
@@ -229,10 +230,10 @@ fn shard_configurations_are_adopted_one_by_one() {
     assert_eq!(group.configure(2, [A; 4]), 0, "one from the future");
     assert_eq!(group.configure(0, [A; 4]), 0, "an old one");
     assert_eq!(group.configure(1, [NOBODY; 4]), 1);
-    let change_count = group.machine.change_count();
+    let change_count = group.machine.signals().changes;
     assert_eq!(group.configure(3, [A; 4]), 1);
     assert_eq!(group.configure(1, [A; 4]), 1, "the same again, or another by its number");
-    assert_eq!(group.machine.change_count(), change_count, "nothing of it is worth telling");
+    assert_eq!(group.machine.signals().changes, change_count, "nothing of it is worth telling");
     assert_eq!(group.view().serving, 0);
     assert_eq!(group.configure(2, [A, B, A, NOBODY]), 2);
     assert_eq!(group.machine.served().collect::<Vec<_>>(), [S0, S2], "what nobody had, at once");
@@ -554,7 +555,11 @@ fn snapshot_of_every_migration_phase_restores_exactly() {
             let again = group.restarted(1);
             assert_eq!(again.bytes(), group.bytes(), "step {n}");
             assert_eq!(again.view(), group.view(), "step {n}");
-            assert_eq!(again.machine.change_count(), group.machine.change_count(), "step {n}");
+            assert_eq!(
+                again.machine.signals().changes,
+                group.machine.signals().changes,
+                "step {n}"
+            );
         }
     }
     assert_eq!(one.0.machine.served().collect::<Vec<_>>(), [S0, S2]);
@@ -737,7 +742,7 @@ fn collection_that_expires_in_transit_does_not_stall_its_shard() {
     }
     assert!(chunks > 20, "{chunks} chunks");
     b.machine.on_time(At { index: Index(b.index + 1), time_ms: (b.index + 10) * 10 });
-    assert_eq!((b.machine.store().len(), b.machine.due()), (1, None), "one field stays");
+    assert_eq!((b.machine.store().len(), b.machine.signals().due), (1, None), "one field stays");
 }
 
 /// A new group is briefly at the first feature level, which has no collections.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_kvserver::{Command, HASH_SLOT_COUNT, KvError, Machine, Op, RedisCall, Reply, Value};
-use quorate_protocol::{FeatureLevel, GroupId};
-use quorate_rsm::StateMachine;
+use quorate_kvserver::{Command, HASH_SLOT_COUNT, Machine, Op, RedisCall, Reply, Value};
+use quorate_protocol::FeatureLevel;
+use quorate_rsm::ReplicatedMachine;
 use quorate_shardmaster::{Configuration, ShardId};
 
 use crate::{
@@ -163,31 +163,6 @@ fn shared_state_change_sent_to_every_leader_runs_once() {
         assert_eq!(send(&format!("acl setuser s {rule}"), shard), OK);
     }
     assert!(common_copy(&mut store).contains("user s off"));
-}
-
-#[test]
-fn shared_state_is_not_sent_until_all_groups_have_the_feature_level() {
-    let mut store = Store::new();
-    for (group, level) in store.groups.groups.iter_mut().zip([5, 5, 4]) {
-        group.machine = Machine::of_group(GroupId(group.id));
-        group.machine.on_feature_level(FeatureLevel(level));
-        group.apply((0, 0, 0), Command::Configure(configuration(1, &OWNERS)));
-    }
-    let greetings: Vec<_> =
-        store.groups.groups.iter_mut().flat_map(|group| group.outbox()).collect();
-    let is_readable = |(id, command): &(u32, Command)| {
-        *id < 3 || Machine::needs(command).is_none_or(|(level, _)| level <= FeatureLevel::GROWTH)
-    };
-    store.groups.in_flight.extend(greetings.into_iter().filter(is_readable));
-    store.groups.deliver_all();
-    assert_eq!(store.ask("msetnx a:key 1 c:key 1"), Value::Integer(1));
-    assert_eq!(store.run(op("acl setuser s")), Reply::Error(KvError::CrossShard));
-    store.groups.group(3).machine.on_feature_level(FeatureLevel::ONE_STORE);
-    let greetings = store.groups.group(3).outbox();
-    store.groups.in_flight.extend(greetings);
-    store.groups.deliver_all();
-    assert_eq!(store.run(op("acl setuser s")), OK);
-    assert!(common_copy(&mut store).contains("user s"));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use quorate_kvserver::{
     CHUNK_BYTES_MAX, DecodeError, Op, Restore, Snapshot, Store, VALUE_BYTES_MAX,
 };
 use quorate_test_support::size::sized;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 fn set(store: &mut Store, key: impl Into<Bytes>, value: impl Into<Bytes>) {

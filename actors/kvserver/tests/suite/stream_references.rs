@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_kvserver::Value;
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::StateMachine;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::log::Log;

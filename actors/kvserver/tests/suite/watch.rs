@@ -1,9 +1,9 @@
 //! Tests WATCH on an absent key: it detects that the key was created and deleted, and ignores other
 //! keys in the hash slot.
 
-use quorate_kvserver::{Command, Machine, Need, Op, Reply, Value, Watched};
+use quorate_kvserver::{Command, Machine, Need, Op, Reply, Value, Version, Watched};
 use quorate_protocol::FeatureLevel;
-use quorate_rsm::StateMachine;
+use quorate_rsm::ReplicatedMachine;
 use quorate_shardmaster::ShardId;
 
 use crate::{
@@ -149,22 +149,25 @@ fn a_group_remembers_a_bounded_number_of_deletions() {
     }
     let bytes = checkpoint(&restored(&log.machine)).len();
     assert!(bytes < 1_200_000, "an empty store takes {bytes} bytes");
-    assert_eq!(log.machine.apply(log.at, exec(&watched).into()), Reply::NotStored { old: None });
+    assert_eq!(
+        log.machine.execute_alone(log.at, exec(&watched).into()),
+        Reply::NotStored { old: None }
+    );
 }
 
 #[test]
 fn watch_misses_a_created_and_deleted_key_at_an_older_feature_level() {
     let mut log = Log::new();
-    log.machine.on_feature_level(FeatureLevel::GROWTH);
+    log.machine.on_feature_level(FeatureLevel(4));
     let name = key(0, "x");
-    let watched = conditions(log.machine.query(&fetch(&name).into()));
+    // Such logs have version 0 for an absent key.
+    let mut watched = conditions(log.machine.query(&fetch(&name).into()));
+    watched[0].version = Version(0);
     log.entry(0, &format!("set {name} 1"));
     log.entry(0, &format!("del {name}"));
     let bytes: Vec<u8> = log.machine.store().snapshot().encode_chunks().flatten().collect();
     assert!(bytes.starts_with(b"quorate-kv\x02\0"));
-    let mut command = exec(&watched).into();
-    Machine::enter_log(&mut command, FeatureLevel::GROWTH);
-    assert_eq!(log.machine.apply(log.at, command), Reply::Each(vec![]));
+    assert_eq!(log.machine.execute_alone(log.at, exec(&watched).into()), Reply::Each(vec![]));
 }
 
 #[test]

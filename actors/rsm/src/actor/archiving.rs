@@ -2,9 +2,9 @@
 
 use quorate_persistence::Writer;
 use quorate_protocol::log::{Chosen, Index};
-use quorate_runtime::{AsideTo, Context, Sender};
+use quorate_runtime::{Context, Sender};
 
-use super::{RsmActor, mail::RsmMessage, mailbox::Message};
+use super::RsmActor;
 use crate::{checkpoint, core::RsmCore, machine::ReplicatedMachine};
 
 /// A message from the archiver.
@@ -18,8 +18,6 @@ pub enum Archiving {
     AskBase(Sender<Base>),
 }
 
-impl<M: ReplicatedMachine> AsideTo<Message<M>> for Archiving {}
-
 /// A replica's whole state, on which its later entries can be replayed.
 #[non_exhaustive]
 pub struct Base {
@@ -31,7 +29,7 @@ pub struct Base {
     pub writer: Writer,
 }
 
-impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
+impl<M: ReplicatedMachine> RsmActor<M> {
     pub(super) fn on_archiving(&mut self, message: Archiving, ctx: &mut Context<Self>) {
         match (message, &mut self.backlog) {
             (Archiving::Follow(follower), _) => self.follower = follower,

@@ -13,7 +13,7 @@ use std::{fmt, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_protocol::{
-    Class, FeatureLevel, Name, NodeId, Protocol, Role, WireMessage, decode,
+    Class, Name, NodeId, Role, WireMessage, decode,
     log::{Chosen, Index},
     planted_bugs::{Bug, is_planted},
 };
@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use super::{
     RsmActor,
     log_bound::Loading,
-    mail::{Mail, RsmMessage},
     mailbox::Message,
     spool::{LEASE, Phase},
 };
@@ -65,10 +64,6 @@ impl WireMessage for PeerMessage {
     fn is_urgent(&self) -> bool {
         !matches!(self, PeerMessage::Segment { .. })
     }
-
-    fn protocol(&self) -> Protocol {
-        Protocol::SPOOL
-    }
 }
 
 impl fmt::Display for PeerMessage {
@@ -85,27 +80,20 @@ impl fmt::Display for PeerMessage {
 /// A peer's node, and its message.
 pub struct FromPeer(pub(super) NodeId, pub(super) PeerMessage);
 
-struct PeerInbox<M: ReplicatedMachine>(Mailbox<Mail<M>>);
+struct PeerInbox<M: ReplicatedMachine>(Mailbox<Message<M>>);
 
 impl<M: ReplicatedMachine> Inbox for PeerInbox<M> {
     fn deliver(&self, from: Name, body: &[u8]) -> Result<(), DecodeError> {
         let message = decode(body).map_err(|error| DecodeError(error.to_string()))?;
-        self.0.send(from, Mail::Peer(FromPeer(from.node.machine(), message)));
+        self.0.send(from, Message::Peer(FromPeer(from.node.machine(), message)));
         Ok(())
-    }
-}
-
-impl<M: ReplicatedMachine> Mail<M> {
-    /// Returns the inbox for the messages of the group's other replicas.
-    pub fn inbox(rsm: Mailbox<Self>) -> Arc<dyn Inbox> {
-        Arc::new(PeerInbox(rsm))
     }
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
     /// Returns the inbox for the messages of the group's other replicas.
     pub fn inbox(mailbox: Mailbox<Message<M>>) -> Arc<dyn Inbox> {
-        Mail::inbox(Message::address(&mailbox))
+        Arc::new(PeerInbox(mailbox))
     }
 }
 
@@ -116,7 +104,7 @@ pub(super) struct Peers {
     initial: Vec<NodeId>,
 }
 
-impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
+impl<M: ReplicatedMachine> RsmActor<M> {
     /// Lets the replica exchange old entries with the others of its group, which began on `machines`.
     #[must_use]
     pub fn with_peers(mut self, transport: Arc<dyn Transport>, machines: Vec<NodeId>) -> Self {
@@ -134,7 +122,7 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
 
     fn has_spool(&self) -> bool {
         self.shell.ports.cold.is_some()
-            && self.driver.core().level() >= FeatureLevel::ONE_STORE
+            && self.driver.core().level().is_served()
             && !is_planted(Bug::LogNotSpooled)
     }
 

@@ -5,13 +5,11 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use quorate_protocol::{FeatureLevel, Name, log::Index};
+use quorate_protocol::{Name, log::Index};
 use quorate_runtime::Sender;
 
 use crate::messages::Checksum;
 
-/// The minimum feature level at which a batch may request a checksum.
-pub(crate) const LEVEL: FeatureLevel = FeatureLevel(2);
 /// A checksum is cached for this multiple of its computation time, which keeps polling a large
 /// store cheap.
 const REUSE_TIMES: u32 = 20;

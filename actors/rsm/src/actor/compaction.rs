@@ -5,10 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_runtime::{
-    Node,
-    internal::{DiskAccount, DiskNeeds},
-};
+use quorate_runtime::{DiskAccount, DiskNeeds, Node};
 
 use crate::machine::Space;
 

@@ -11,7 +11,6 @@ use super::stages::Stages;
 use crate::{
     limits::Limits,
     messages::{Outbox, StateChanged},
-    state_machine::Untyped,
 };
 
 /// The rsm's settings.
@@ -90,7 +89,7 @@ impl Config {
 }
 
 /// The actors that the rsm sends to. `O` is the type of the machine's messages for other groups.
-pub struct Wiring<O = Untyped> {
+pub struct Wiring<O> {
     /// The engine actor that accepts proposals.
     pub proposals: Sender<ToEngine>,
     /// The engine actor that delivers chosen entries.

@@ -13,13 +13,9 @@ use quorate_protocol::{
     cold::{MissingBlock, Pager, Transit},
     log::{Chosen, Event},
 };
-use quorate_runtime::{Context, Sender, internal::disk_ledger};
+use quorate_runtime::{Context, Sender};
 
-use super::{
-    RsmActor,
-    held_events::entries_of,
-    mail::{Mail, RsmMessage},
-};
+use super::{RsmActor, held_events::entries_of, mailbox::Message};
 use crate::{
     batch::Batch,
     cold_reads::DiskWork,
@@ -51,12 +47,12 @@ pub(super) struct Peek<M: ReplicatedMachine> {
 /// Where the scanner puts the reply of each long read. It does not travel with the number, which a restarted rsm uses again.
 pub(super) type Scans<R> = BTreeMap<u64, Arc<OnceLock<R>>>;
 
-impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
+impl<M: ReplicatedMachine> RsmActor<M> {
     fn request(&mut self, work: DiskWork<M::Reply>, number: u64, waiting: fn(u64) -> Waiting<M>) {
         let (ports, mailbox) = (&self.shell.ports, self.shell.mailbox.clone());
         let Some(tier) = &ports.cold else { return };
         let me = ports.me;
-        let done = move |pins| mailbox.send(me, Mail::Fetched(Fetched(waiting(number), pins)));
+        let done = move |pins| mailbox.send(me, Message::Fetched(Fetched(waiting(number), pins)));
         match work {
             DiskWork::Fetch(blocks) => tier.fetch(ports.me, blocks, move |pins| done(Some(pins))),
             DiskWork::Scan(read) => {
@@ -94,14 +90,14 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
         };
         let (me, mailbox) = (ctx.name(), self.shell.mailbox.clone());
         tier.fetch(me, blocks, move |pins| {
-            mailbox.send(me, Mail::Fetched(Fetched(Waiting::Peek(peek), Some(pins))));
+            mailbox.send(me, Message::Fetched(Fetched(Waiting::Peek(peek), Some(pins))));
         });
     }
 
     fn answer_peek(&self, Peek { commands, reply }: Peek<M>, ctx: &Context<Self>) {
         let (core, now) = (self.driver.core(), ctx.uptime());
         let answer = |(token, command)| match M::Policy::moves_data(&command)
-            && disk_ledger(ctx.node()).holds_moves(now)
+            && ctx.node().disk_ledger().holds_moves(now)
         {
             true => (token, Outcome::Full),
             false => (token, Outcome::Done(core.peek(&command, now))),

@@ -8,17 +8,14 @@ use quorate_protocol::{
 use quorate_runtime::Context;
 use quorate_snapshots::Event as SnapshotsEvent;
 
-use super::{
-    RsmActor, SAVE_AGAIN, backlog::Backlog, checkpoints::Checkpoints, mail::RsmMessage,
-    shell::Shell,
-};
+use super::{RsmActor, SAVE_AGAIN, backlog::Backlog, checkpoints::Checkpoints, shell::Shell};
 use crate::{
     core::{Inbound, RsmCore, Timer},
     machine::{Effects, Input, ReplicatedMachine},
     replica::{Restored, check_level},
 };
 
-impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
+impl<M: ReplicatedMachine> RsmActor<M> {
     /// The other nodes have compacted the entries that the engine needs next.
     pub(super) fn on_behind(&mut self, holder: NodeId, index: Index, ctx: &Context<Self>) {
         if index >= self.driver.core().next() {

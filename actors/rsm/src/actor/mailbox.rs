@@ -10,6 +10,7 @@ use quorate_protocol::{
 use quorate_runtime::Sender;
 use quorate_snapshots::Event as SnapshotsEvent;
 
+use super::{archiving::Archiving, catch_up::FromPeer, fetching::Fetched};
 use crate::{
     machine::ReplicatedMachine,
     messages::{Answers, Changed, Checksum, Placing, Request, Status},
@@ -69,15 +70,21 @@ pub enum Message<M: ReplicatedMachine> {
         /// Wait for a checksum at this index or later. `None` makes all replicas compute one,
         /// unless a recent one exists.
         from: Option<Index>,
-        /// Receives `None` if the request cannot be logged: below feature level 2, or with full
-        /// disks.
+        /// Receives `None` if the request cannot be logged: before the group serves, or with
+        /// full disks.
         reply: Sender<Option<Checksum>>,
     },
     /// From the files actor: the computed checksum.
     Checksum(Checksum),
+    /// From the archiver.
+    Archiving(Archiving),
+    /// From the rsm of another node.
+    Peer(FromPeer),
+    /// From the cold tier.
+    Fetched(Fetched<M>),
 }
 
-const KINDS: [&str; 14] = [
+const KINDS: [&str; 17] = [
     "Submit",
     "Peek",
     "Engine",
@@ -92,6 +99,9 @@ const KINDS: [&str; 14] = [
     "Listen",
     "AskChecksum",
     "Checksum",
+    "Archiving",
+    "Peer",
+    "Fetched",
 ];
 
 impl<M: ReplicatedMachine> quorate_runtime::Message for Message<M> {
@@ -118,6 +128,9 @@ impl<M: ReplicatedMachine> quorate_runtime::Message for Message<M> {
             Message::Listen(_) => 11,
             Message::AskChecksum { .. } => 12,
             Message::Checksum(_) => 13,
+            Message::Archiving(_) => 14,
+            Message::Peer(_) => 15,
+            Message::Fetched(_) => 16,
         }
     }
 }
@@ -203,6 +216,9 @@ impl<M: ReplicatedMachine> fmt::Display for Message<M> {
             Message::AskStatus(_) => f.write_str("AskStatus"),
             Message::AskChecksum { .. } => f.write_str("AskChecksum"),
             Message::Checksum(Checksum { index, crc }) => write!(f, "Checksum {index} {crc:08x}"),
+            Message::Archiving(_) => f.write_str("Archiving"),
+            Message::Peer(FromPeer(_, message)) => message.fmt(f),
+            Message::Fetched(_) => f.write_str("Fetched"),
         }
     }
 }

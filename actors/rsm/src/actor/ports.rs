@@ -8,7 +8,7 @@ use quorate_protocol::{
     cold::Pager,
     log::{Index, Request as ToEngine},
 };
-use quorate_runtime::{Sender, internal::Charge};
+use quorate_runtime::{Sender, ledger::Charge};
 use quorate_snapshots::Message as ToSnapshots;
 
 use super::config::Config;

@@ -4,9 +4,7 @@ use quorate_persistence::FilesMessage;
 use quorate_protocol::{Name, log::Request as ToEngine};
 use quorate_runtime::{Effects, Mailbox, Node, Sender};
 
-use super::{
-    checkpoints::Checkpoints, checksums::Checksums, mail::Mail, mailbox::Message, ports::Ports,
-};
+use super::{checkpoints::Checkpoints, checksums::Checksums, mailbox::Message, ports::Ports};
 use crate::{
     core::{Outbound, RsmCore},
     machine::ReplicatedMachine,
@@ -19,7 +17,7 @@ pub(crate) type Client<M> = Sender<Answers<<M as ReplicatedMachine>::Reply>>;
 /// The parts of the actor that receive the core's outputs.
 pub(crate) struct Shell<M: ReplicatedMachine> {
     pub(crate) node: Node,
-    pub(crate) mailbox: Mailbox<Mail<M>>,
+    pub(crate) mailbox: Mailbox<Message<M>>,
     pub(crate) ports: Ports,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) checksums: Checksums,
@@ -62,7 +60,7 @@ impl<M: ReplicatedMachine> Effects<RsmCore<M, Client<M>>> for Shell<M> {
                 self.checksums.begin(self.node.uptime());
                 let (path, mailbox) = (config.checkpoints.join("checksum"), self.mailbox.clone());
                 let reply = Sender::from_fn(move |from, crc| {
-                    mailbox.send(from, Message::Checksum(Checksum { index, crc }).into())
+                    mailbox.send(from, Message::Checksum(Checksum { index, crc }))
                 });
                 self.ports.files(FilesMessage::Checksum { path, writer, reply });
             }

@@ -32,7 +32,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         // Before its barrier, a replica that lags would not know the sizes.
         reads.retain(|Read { request, waiter }| {
             let values = self.replica.cold_values().filter(|_| waiter.token & ASKS_SIZE != 0);
-            let Some(notice) = values.and_then(|it| it.size_notice(&request.command, false)) else {
+            let Some(notice) = values.and_then(|it| it.size_notice(&request.command)) else {
                 return true;
             };
             Self::answer_all([waiter.clone()], &Outcome::Done(notice), out);
@@ -66,7 +66,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 continue;
             }
             self.executed.fetch_add(1, Relaxed);
-            let answer = match M::is_read(&request.command) {
+            // RSM-8. Below the oldest level, it goes into the entry that raises the group.
+            let answer = match M::is_read(&request.command) && self.level().is_served() {
                 true => M::Policy::read(machine, at, &request.command),
                 false => Answer::Undecided,
             };

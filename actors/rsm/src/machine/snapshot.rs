@@ -152,7 +152,7 @@ pub trait Decoder<M>: Send {
 
 #[derive(Debug, thiserror::Error)]
 #[error("found an image of part {0}, but the machine has no parts")]
-pub(crate) struct NoParts(pub(crate) u32);
+struct NoParts(u32);
 
 /// Returns a decoder that buffers a small snapshot and decodes it in one step.
 pub fn decode_whole<M>(

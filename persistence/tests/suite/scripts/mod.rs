@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use quorate_persistence::{JournalError, JournalOptions, SimDisk};
 use quorate_test_support::size::{sample_in_turn, sized};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{OPTIONS, REUSED, ZERO_FILLED, open_with};

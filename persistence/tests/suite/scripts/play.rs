@@ -9,7 +9,7 @@ use quorate_persistence::{
     SimDisk, Writer,
 };
 use quorate_protocol::Name;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::model::{Fate, Incoming, Model, checkpoint, content, incoming, pins, raw};

@@ -1,8 +1,8 @@
 //! Which keys a command accesses, and whether it needs their values.
 
 use super::{
-    blocking::NOTHING, command::REDIS_8, context::ALL_SLOTS, key_positions::Keys, keys, single_key,
-    sort, sort_options, strings,
+    blocking::NOTHING, context::ALL_SLOTS, key_positions::Keys, keys, single_key, sort,
+    sort_options, strings,
 };
 use crate::{Form, Key, RedisCall, Store, Value, store::Need};
 
@@ -89,7 +89,7 @@ impl RedisCall {
 /// store.
 pub(super) fn record(store: &mut Store, call: &RedisCall) -> Option<Value> {
     let name = call.command().map_or("", |command| command.name);
-    let looks = store.level() >= REDIS_8 && strings::looks_before_writing(name, &call.args);
+    let looks = store.rules().is_redis_8() && strings::looks_before_writing(name, &call.args);
     // A legacy reply includes the key's version, which a remote call does not report.
     if store.may_call_remotely() && call.form != Form::Old {
         if let Some((key, needs_value)) = single_key::only_key(call) {

@@ -3,7 +3,6 @@
 use std::{hint::black_box, iter::repeat_n, iter::zip, ops::Range};
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
 
 use super::string_edits::{Edited, Made, gather};
 use super::{
@@ -479,7 +478,7 @@ fn bitfield(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         let (next, reply) = step.run(*field, before);
         next.is_none_or(|next| next == before).then_some(reply)
     };
-    if writer.store.level() >= FeatureLevel::CONNECTIONS
+    if writer.store.rules().skips_empty_changes()
         && stored.as_ref().is_some_and(|text| text.len() >= len)
         && let Some(replies) = steps.iter().map(kept).collect()
     {

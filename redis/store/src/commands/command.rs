@@ -9,9 +9,6 @@ use super::{
 };
 use crate::users::CommandTraits;
 
-/// The first feature level at which commands behave as in Redis 8.8. Below it, they behave as in Redis 7.
-pub const REDIS_8: FeatureLevel = FeatureLevel::ONE_STORE;
-
 pub(crate) type ReadFn = fn(&Reader<'_>, &[Bytes]) -> Answer;
 pub(crate) type WriteFn = fn(&mut Writer<'_>, &[Bytes]) -> Answer;
 
@@ -57,7 +54,6 @@ pub struct StoreCommand {
     /// Whether the command handles each key independently, so that its keys may span shards.
     pub is_by_key: bool,
     /// Whether its name says that it returns stored values.
-    #[doc(hidden)]
     pub hands_out_values: bool,
     pub(super) run: Run,
 }
@@ -192,7 +188,7 @@ impl StoreCommand {
     /// Whether a full store refuses the command. Redis 7.4 also refuses to give hash fields a deadline.
     pub(crate) fn may_grow(&self, level: FeatureLevel) -> bool {
         self.flags.split(' ').any(|flag| flag == "denyoom")
-            || level < REDIS_8
+            || !level.rules().is_redis_8()
                 && ["hexpire", "hexpireat", "hpexpire", "hpexpireat"].contains(&self.name)
     }
 

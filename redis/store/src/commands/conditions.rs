@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::{
     arguments::is,
-    command::{REDIS_8, Run, StoreCommand},
+    command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors,
 };
@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .varies(|args| if args.len() > 2 { "RW delete" } else { "RM delete" })
         .flags("write fast")
         .since("8.4.0")
-        .level(REDIS_8.0)
+        .level(5)
         .says(
             "key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]",
             "Removes a key, optionally if its value meets a condition",
@@ -25,7 +25,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     StoreCommand::new("digest", 2, "string", Run::Read(digest))
         .flags("readonly fast")
         .since("8.4.0")
-        .level(REDIS_8.0)
+        .level(5)
         .says("key", "Returns the XXH3 digest of a value, for IFDEQ and IFDNE"),
 ];
 

@@ -1,7 +1,6 @@
 //! CONFIG, for the parameters that all nodes share through the log.
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
 
 use super::keys;
 use super::{
@@ -19,9 +18,11 @@ use crate::{
 /// The Redis names of the parameters.
 pub const PARAMETERS: [&str; 2] = ["maxmemory", "maxmemory-policy"];
 
-/// The word after `CONFIG SET` with which a gateway has a sharded store swap two databases. That is a change to what all groups
-/// share. Requires feature level 7.
-pub const SWAP: &str = "swapdb";
+/// See [`RedisCall::renumber`](crate::RedisCall::renumber). It changes what all groups share. No client can name it.
+pub(crate) static RENUMBER: StoreCommand =
+    StoreCommand::new("renumber", 3, "server", Run::Write(renumber))
+        .keys(0, 0, 0)
+        .flags("admin noscript loading stale");
 
 pub(super) const COMMANDS: &[StoreCommand] = &[StoreCommand::new(
     "config",
@@ -54,15 +55,16 @@ fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Map(found.map(|(name, value)| (Value::bulk(name), Value::bulk(value))).collect()))
 }
 
-fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let has_numbers = writer.store.level() >= FeatureLevel::LOW_COSTS;
-    if has_numbers && args[2] == SWAP && args.len() == 5 {
-        let (one, other) = keys::swapped(writer.store, &args[3..])?;
-        return match one == other || writer.store.swap_numbers(one, other) {
-            true => Ok(Value::OK),
-            false => Err(Value::error("TRYAGAIN some groups do not have feature level 7 yet")),
-        };
+fn renumber(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let (one, other) = keys::swapped(writer.store, &args[1..])?;
+    match one == other || writer.store.swap_numbers(one, other) {
+        true => Ok(Value::OK),
+        false => Err(Value::error("TRYAGAIN some groups do not have feature level 7 yet")),
     }
+}
+
+fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let has_numbers = writer.store.rules().meters_scripts();
     let (mut limit, mut settings) = (*writer.limit(), writer.store.users().settings.clone());
     for pair in args[2..].chunks(2) {
         let name = String::from_utf8_lossy(&pair[0]).to_lowercase();
@@ -81,18 +83,17 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
                 }
                 settings.hides_cluster = is(value, "no");
             }
-            EventClasses::SETTING if writer.store.level() >= FeatureLevel::CONNECTIONS => {
+            EventClasses::SETTING if writer.store.rules().knows_connections() => {
                 let classes =
                     EventClasses::parse(value).map_err(|why| failed(&name, &why.to_string()))?;
                 settings.event_classes = Some(classes);
             }
-            TIMEOUT if writer.store.level() >= FeatureLevel::CONNECTIONS => {
+            TIMEOUT if writer.store.rules().knows_connections() => {
                 let seconds = crate::canonical_i64(value).and_then(|it| u64::try_from(it).ok());
                 let why = "argument couldn't be parsed into an integer";
                 settings.idle_s_max = seconds.ok_or_else(|| failed(&name, why))?;
             }
             _ => {
-                // The reply below that level must be the same as that of older replicas.
                 let at = NUMBERS.iter().position(|it| it.name == name).filter(|_| has_numbers);
                 let at =
                     at.ok_or_else(|| Value::error("ERR this parameter is not one of the store"))?;

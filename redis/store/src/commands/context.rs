@@ -1,10 +1,8 @@
 //! What a command sees of the store: a [`Reader`] or a [`Writer`].
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
 
 use super::{
-    command::REDIS_8,
     errors,
     floats::{ReadFloat, read_float},
 };
@@ -12,8 +10,8 @@ use crate::{
     CollectionPart, Database, HASH_SLOT_COUNT, KEY_BYTES_MAX, MemoryLimit, Store, Value, Version,
     number::mix,
     store::{
-        Address, CORRECTIONS, Collection, Content, Deadline, Entry, FunctionLibraries, Loads, Now,
-        PutBackError, Room, SortedSet, Stream, Text, Typed, Unix, View,
+        Address, Collection, Content, Deadline, Entry, FunctionLibraries, Loads, Now, PutBackError,
+        Room, SortedSet, Stream, Text, Typed, Unix, View,
     },
 };
 
@@ -83,14 +81,14 @@ macro_rules! reading_methods {
             self.view(key).map(|value| typed(Some(value))).transpose()
         }
 
-        /// Whether the bug fixes of [`CORRECTIONS`] are active.
+        /// Whether the bug fixes of feature level 2 are active.
         pub(super) fn is_corrected(&self) -> bool {
-            self.store.level() >= CORRECTIONS
+            self.store.rules().has_corrections()
         }
 
         /// Whether commands behave as in Redis 8.
         pub(super) fn is_redis_8(&self) -> bool {
-            self.store.level() >= REDIS_8
+            self.store.rules().is_redis_8()
         }
 
         /// Returns the float parser for the current feature level.
@@ -123,7 +121,7 @@ impl Reader<'_> {
     pub(super) fn len(&self) -> u64 {
         let is_counted = self.slots == ALL_SLOTS
             || self.database == Database::FIRST
-            || self.store.level() >= FeatureLevel::LOW_COSTS;
+            || self.store.rules().numbers_databases();
         match is_counted {
             true => self
                 .slots
@@ -197,7 +195,7 @@ pub(crate) struct Writer<'a> {
 impl Writer<'_> {
     reading_methods!();
 
-    /// Like `string`, but treats other types as an empty string below [`CORRECTIONS`].
+    /// Like `string`, but treats other types as an empty string below feature level 2.
     pub(super) fn string_to_change(&self, key: &[u8]) -> Result<Option<Text>, Value> {
         match self.is_corrected() || self.is_old {
             true => self.string(key),

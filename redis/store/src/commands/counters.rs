@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     arguments::is,
-    command::{REDIS_8, Run, StoreCommand},
+    command::{Run, StoreCommand},
     context::{Answer, Writer},
     decimal::{self, Number},
     errors,
@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[StoreCommand] =
         .uses(&["RW access update"])
         .flags("write denyoom fast")
         .since("8.8.0")
-        .level(REDIS_8.0)
+        .level(5)
         .says(
             "key [BYFLOAT increment|BYINT increment] [SATURATE] [LBOUND bound] [UBOUND bound] \
              [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST] [ENX]",

@@ -1,8 +1,5 @@
 //! Runs a call: finds its handler and gives it a context.
 
-use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
-
 use super::{
     access,
     blocking::{self, NOTHING},
@@ -12,7 +9,6 @@ use super::{
 };
 use crate::{
     Form, RedisCall, Store, Value,
-    attachment::{Attachment, user_name},
     store::{Loads, changes::Mark},
 };
 
@@ -25,22 +21,15 @@ pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
 }
 
 fn apply_attached(store: &mut Store, call: &RedisCall) -> Value {
-    if call.user.is_empty() || store.level() < FeatureLevel::CONNECTIONS {
-        return apply_as(store, call, (&call.user, None));
-    }
-    let attachment = Attachment::of(call);
-    let author = attachment.as_ref().and_then(|it| it.author);
+    let author = call.attachment.as_ref().and_then(|it| it.author);
     author.into_iter().for_each(|it| store.note_mark(Mark::By(Some(it))));
-    let reply = apply_as(store, call, (&user_name(call), attachment.as_ref()));
+    let reply = apply_plain(store, call);
     author.into_iter().for_each(|_| store.note_mark(Mark::By(None)));
     reply
 }
 
-fn apply_as(
-    store: &mut Store,
-    call: &RedisCall,
-    (user, attachment): (&Bytes, Option<&Attachment>),
-) -> Value {
+fn apply_plain(store: &mut Store, call: &RedisCall) -> Value {
+    let (user, attachment) = (&call.user, call.attachment.as_deref());
     store.page_out();
     let (time_ms, is_old) = (store.time_ms(), call.form == Form::Old);
     if store.records_access()
@@ -60,7 +49,7 @@ fn apply_as(
         store.expire_for(call);
     }
     let command = match command_of(call) {
-        // Reply like the older replicas, which do not know the command.
+        // The replicas of that level did not know the command.
         Ok(command) if call.form == Form::Named && !command.is_known_at(store.level()) => {
             return unknown();
         }

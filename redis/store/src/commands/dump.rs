@@ -12,7 +12,7 @@ use quorate_protocol::FeatureLevel;
 
 use super::{
     arguments::{integer, is},
-    command::{REDIS_8, Run, StoreCommand},
+    command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors,
     expiry::{ExpiryTime, live_until},
@@ -22,7 +22,7 @@ use super::{
     rdb::{BAD, put_text, take_text},
 };
 use crate::{
-    CORRECTIONS, Server, Value,
+    Server, Value,
     store::{Collection, Content, Entry, Room, Typed, Unix},
 };
 
@@ -65,19 +65,22 @@ fn dumped(entry: &Entry, unix: Unix, level: FeatureLevel) -> Bytes {
     let Some(collection) = entry.collection() else {
         return encode(entry.taken_for_text().value());
     };
-    let needs_newest = level >= REDIS_8
+    let needs_newest = level.rules().is_redis_8()
         && matches!(&*collection, Collection::Stream(stream)
             if Server::keeping(stream) > Server::Redis70 || packed_streams::depends_on_padding(stream));
     let layout = match needs_newest {
         true => StreamLayout::of(Server::Redis88),
-        false => StreamLayout { pads: level >= CORRECTIONS, ..StreamLayout::of(Server::Redis70) },
+        false => StreamLayout {
+            pads: level.rules().has_corrections(),
+            ..StreamLayout::of(Server::Redis70)
+        },
     };
     let mut bytes = vec![];
     put_collection(&mut bytes, &collection, unix, layout);
     let version = match bytes[0] {
         _ if needs_newest => NEWEST_VERSION,
         // Valkey uses this type number for something else, and rejects this version.
-        packed_hashes::WRITTEN if level >= CORRECTIONS => DEADLINES_VERSION,
+        packed_hashes::WRITTEN if level.rules().has_corrections() => DEADLINES_VERSION,
         _ => WRITTEN_VERSION,
     };
     sealed(bytes, version)
@@ -243,8 +246,9 @@ pub(super) fn unsealed(bytes: &[u8], level: FeatureLevel) -> Result<(&[u8], u16)
     // Redis writes 0 if it computed no checksum.
     let (declared, counted) = (checksum.get_u64_le(), CHECKSUM.checksum(rest));
     let version = version.get_u16_le();
-    let newest = if level >= REDIS_8 { NEWEST_VERSION } else { DEADLINES_VERSION };
-    let is_known = version <= newest || level >= CORRECTIONS && VALKEY_VERSIONS.contains(&version);
+    let newest = if level.rules().is_redis_8() { NEWEST_VERSION } else { DEADLINES_VERSION };
+    let is_known =
+        version <= newest || level.rules().has_corrections() && VALKEY_VERSIONS.contains(&version);
     if !is_known || declared != 0 && declared != counted {
         return Err(DAMAGED);
     }
@@ -253,7 +257,7 @@ pub(super) fn unsealed(bytes: &[u8], level: FeatureLevel) -> Result<(&[u8], u16)
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::{super::rdb::COMPRESSED, *};

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{
     answers::{bulk, many},
     arguments::is,
-    command::{REDIS_8, Run, StoreCommand, WriteFn},
+    command::{Run, StoreCommand, WriteFn},
     context::{Answer, Writer},
     errors,
     expiry::Time,
@@ -31,7 +31,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
 
 const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     let command = StoreCommand::new(name, arity, "hash", Run::Write(run));
-    command.flags("write fast").since("8.0.0").level(REDIS_8.0)
+    command.flags("write fast").since("8.0.0").level(5)
 }
 
 /// What a command does to the deadlines of its fields.

@@ -55,8 +55,8 @@ fn hexadecimal(text: &str) -> Option<f64> {
 
 pub(super) fn read_float(level: FeatureLevel) -> ReadFloat {
     match level {
-        _ if level >= FeatureLevel::CONNECTIONS => float_or_hexadecimal,
-        _ if level >= crate::CORRECTIONS => float_in_range,
+        _ if level.rules().parses_hexadecimal() => float_or_hexadecimal,
+        _ if level.rules().has_corrections() => float_in_range,
         _ => float,
     }
 }
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn hexadecimal_scores_are_read_as_in_c() {
-        let read = |text: &str| read_float(FeatureLevel::CONNECTIONS)(text.as_bytes());
+        let read = |text: &str| read_float(FeatureLevel(9))(text.as_bytes());
         for (text, score) in [
             ("0x10", 16.0),
             ("-0X.8", -0.5),
@@ -104,7 +104,7 @@ mod tests {
         for text in ["0x", "0x.", "0xg", "0x1p", "0x1p1024", "0x1p-1080", "--0x1", "0x1.2.3"] {
             assert_eq!(read(text), None, "{text}");
         }
-        assert_eq!(read_float(FeatureLevel::SEQUENCER)(b"0x10"), None);
+        assert_eq!(read_float(FeatureLevel(8))(b"0x10"), None);
     }
 
     #[test]

@@ -17,12 +17,11 @@ use super::{
 };
 use crate::{
     ANSWER_BYTES_MAX, Value,
-    attachment::Attachment,
     store::{Json, Typed, View},
 };
 
 const fn row(name: &'static str, arity: i32, run: Run) -> StoreCommand {
-    StoreCommand::new(name, arity, "json", run).level(FeatureLevel::DOCUMENTS.0).since("8.0.0")
+    StoreCommand::new(name, arity, "json", run).level(10).since("8.0.0")
 }
 
 pub(super) const fn reading(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
@@ -365,7 +364,7 @@ fn kind(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         .transpose()?
         .flatten()
         .unwrap_or(Value::Null);
-    Ok(if Attachment::of(reader.call).is_some_and(|it| it.module.is_resp3) {
+    Ok(if reader.call.attachment.as_ref().is_some_and(|it| it.module.is_resp3) {
         Value::Array(vec![reply])
     } else {
         reply

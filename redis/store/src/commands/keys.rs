@@ -1,7 +1,6 @@
 //! Commands for keys of any type.
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
 
 use super::{
     arguments::{integer, is},
@@ -231,14 +230,14 @@ pub(super) fn swapped(store: &Store, args: &[Bytes]) -> Result<(Database, Databa
     Ok((database(store, args, 0)?, database(store, args, 1)?))
 }
 
-/// A group of a sharded store cannot change the numbering alone, so it exchanges the keys. Gateways avoid that: see `config`.
+/// A group of a sharded store cannot change the numbering alone, so it exchanges the keys. Gateways send `RedisCall::renumber` instead.
 fn swapdb(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (one, other) = swapped(writer.store, &args[1..])?;
     let is_alone = writer.is_about_all() && writer.has_all_keys() && !writer.store.records_access();
     if one == other || is_alone && writer.store.swap_numbers(one, other) {
         return Ok(Value::OK);
     }
-    if writer.store.level() >= FeatureLevel::LOW_COSTS
+    if writer.store.rules().numbers_databases()
         && writer.is_about_all()
         && writer.store.record_swap(one, other)
     {
@@ -324,7 +323,7 @@ fn memory_usage(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         _ => return Err(Value::error(errors::SYNTAX)),
     }
     let entry = reader.entry(&args[2]);
-    Ok(entry.map_or(Value::Null, |entry| match reader.store.level() >= FeatureLevel::LOW_COSTS {
+    Ok(entry.map_or(Value::Null, |entry| match reader.store.rules().estimates_memory() {
         true => Value::count(entry.memory_bytes(reader.store.level())),
         false => Value::count(entry.weight() + ENTRY_BYTES),
     }))

@@ -60,13 +60,12 @@ mod strings;
 mod table;
 mod users;
 mod versions;
-#[doc(hidden)]
 pub mod waiters;
 
 pub use self::{
     blocking::{NOTHING, awaited, awaited_keys, goes_on_waiting, narrowed, waits_us},
     by_name::ByName,
-    command::{REDIS_8, StoreCommand},
+    command::StoreCommand,
     dispatch::{apply, apply_at_once, query},
     floats::digits,
     key_positions::Keys,

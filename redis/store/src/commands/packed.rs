@@ -21,9 +21,7 @@ use super::{
     packed_streams::{self, StreamLayout},
     rdb::{BAD, UNKNOWN_TYPE, elements, length, put_length, put_text, signed, take_text},
 };
-use crate::store::{
-    CORRECTIONS, Collection, Hash, List, Room, Set, SortedSet, Stream, Typed, Unix,
-};
+use crate::store::{Collection, Hash, List, Room, Set, SortedSet, Stream, Typed, Unix};
 
 /// A JSON document is the value of a module: its type, the module's name and version as a number, and the mark of one string.
 /// A zero follows that string.
@@ -145,10 +143,10 @@ pub(super) fn take_collection(
     level: FeatureLevel,
     room: Room,
 ) -> Result<Collection, &'static str> {
-    let may_pad = level >= CORRECTIONS;
+    let may_pad = level.rules().has_corrections();
     if let Some(rest) = value
         .strip_prefix(&JSON_HEAD[1..])
-        .filter(|_| kind == JSON_HEAD[0] && level >= FeatureLevel::DOCUMENTS)
+        .filter(|_| kind == JSON_HEAD[0] && level.rules().has_documents())
     {
         *value = rest;
         let text =

@@ -13,7 +13,6 @@ use bytes::{Buf, BufMut};
 use quorate_protocol::FeatureLevel;
 
 use super::{
-    command::REDIS_8,
     field_expiry::UNIX_MS_MAX,
     rdb::{BAD, UNKNOWN_TYPE, elements, length, put_length, put_text, take_number, take_text},
 };
@@ -80,7 +79,7 @@ pub(super) fn take_hash_of_valkey(
         let (field, text) = (take_text(value)?, take_text(value)?);
         let at = value.try_get_i64_le().map_err(|_| BAD)?;
         // Valkey also takes deadlines beyond the year 10,000, and 0, which is none in Redis' format.
-        let at = if level >= REDIS_8 && at >= 0 { at.clamp(1, UNIX_MS_MAX) } else { at };
+        let at = if level.rules().is_redis_8() && at >= 0 { at.clamp(1, UNIX_MS_MAX) } else { at };
         add(&mut hash, &field, &text, (at != -1).then_some(at), unix).ok_or(BAD)?;
         room.check(hash.bytes())?;
     }

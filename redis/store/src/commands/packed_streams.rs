@@ -23,12 +23,11 @@ use bytes::{Buf, BufMut};
 use quorate_protocol::FeatureLevel;
 
 use super::{
-    command::REDIS_8,
     rdb::{BAD, PADDED_LENGTHS, elements, length, put_length, put_text, take_number, take_text},
     stream_producers::check_names,
 };
 use crate::{
-    CORRECTIONS, Server,
+    Server,
     store::{Consumer, Group, Head, Id, Idempotence, Message, Pending, Room, Stream, fields},
 };
 
@@ -42,7 +41,7 @@ const RELEASED: u8 = 27;
 /// Whether RESTORE accepts a type number as a stream.
 pub(super) fn reads(kind: u8, level: FeatureLevel) -> bool {
     matches!(kind, FIRST | COUNTERS | ACTIVE_TIMES)
-        || level >= REDIS_8 && matches!(kind, PRODUCERS | RELEASED)
+        || level.rules().is_redis_8() && matches!(kind, PRODUCERS | RELEASED)
 }
 
 /// How a stream is written.
@@ -328,7 +327,7 @@ pub(super) fn take_stream(
     level: FeatureLevel,
     room: Room,
 ) -> Result<Stream, &'static str> {
-    let (mut stream, may_pad) = (Stream::new(), level >= CORRECTIONS);
+    let (mut stream, may_pad) = (Stream::new(), level.rules().has_corrections());
     stream.set_head(Head::default());
     for _ in 0..length(value)? {
         let first = take_text(value)?;
@@ -338,7 +337,7 @@ pub(super) fn take_stream(
         room.check(stream.items().bytes())?;
     }
     // Early versions of Redis 5 miscounted after a trim, and Redis 7 loads their files.
-    if length(value)? != stream.len() && (kind != FIRST || level < REDIS_8) {
+    if length(value)? != stream.len() && (kind != FIRST || !level.rules().is_redis_8()) {
         return Err(BAD);
     }
     let mut head = Head { last: take_id(value)?, added: stream.len() as u64, ..Head::default() };
@@ -357,7 +356,7 @@ pub(super) fn take_stream(
     if kind >= PRODUCERS {
         take_producers(value, &mut stream, room)?;
     }
-    if level >= FeatureLevel::LOW_COSTS {
+    if level.rules().indexes_pending_early() {
         let groups = Vec::from_iter(stream.groups().map(|(name, _)| name));
         groups.iter().for_each(|group| stream.index_if_grown(group, usize::MAX));
     }
@@ -410,7 +409,7 @@ fn take_group(
 #[cfg(test)]
 mod tests {
     use quorate_test_support::size::sized;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;
@@ -451,7 +450,10 @@ mod tests {
             let layout = StreamLayout::of(Server::keeping(&stream));
             put_stream(&mut bytes, &stream, layout);
             let mut rest = &bytes[..];
-            assert_eq!(take_stream(layout.kind, &mut rest, REDIS_8, Room::UNLIMITED), Ok(stream));
+            assert_eq!(
+                take_stream(layout.kind, &mut rest, FeatureLevel(5), Room::UNLIMITED),
+                Ok(stream)
+            );
             assert!(rest.is_empty());
             for _ in 0..20 {
                 let mut damaged = bytes.clone();
@@ -462,7 +464,7 @@ mod tests {
                 let _ = take_stream(
                     kinds[rng.random_range(0..6)],
                     &mut &damaged[..],
-                    REDIS_8,
+                    FeatureLevel(5),
                     Room::UNLIMITED,
                 );
             }

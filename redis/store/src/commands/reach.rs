@@ -26,27 +26,6 @@ pub(crate) fn pages(call: &RedisCall, collection: Arc<Collection>) -> Wanted {
     wanted
 }
 
-/// Estimates the bytes that a command copies from a collection which it names.
-pub(crate) fn bytes(call: &RedisCall, collection: &Collection) -> u64 {
-    let mut reach = Reach::of(call, collection, Wanted { bytes: Some(0), ..Wanted::default() });
-    // These commands tell how many items they take, but not which.
-    let count = match reach.name {
-        "hrandfield" | "spop" | "srandmember" | "zpopmax" | "zpopmin" | "zrandmember" => {
-            reach.drawn()
-        }
-        "blmpop" | "bzmpop" | "lmpop" | "xreadgroup" | "zmpop" => reach.count().unwrap_or(1),
-        "zrangebylex" | "zrevrangebylex"
-            if call.args.iter().skip(2).all(|bound| bound.len() == 1) =>
-        {
-            usize::MAX
-        }
-        "sinter" | "zinter" => usize::MAX,
-        _ => 0,
-    };
-    reach.want(collection.items(), 0..count);
-    reach.wanted.bytes.unwrap_or(0)
-}
-
 /// Whether a command is short if any of its operands is.
 pub(crate) fn is_intersection(call: &RedisCall) -> bool {
     call.command().is_some_and(|command| {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
 use quorate_search::{Error, Found, Reply, Request, Schema, Statistics};
 
 use super::{
@@ -14,15 +13,11 @@ use super::{
 };
 use crate::{
     Database, RedisCall, Store, Value,
-    attachment::{Attachment, user_name},
     catalog::{CATALOG_BYTES_MAX, Catalog, NAMES_MAX},
 };
 
 const fn row(name: &'static str, arity: i32, run: Run) -> StoreCommand {
-    StoreCommand::new(name, arity, "search", run)
-        .keys(0, 0, 0)
-        .level(FeatureLevel::DOCUMENTS.0)
-        .since("8.0.0")
+    StoreCommand::new(name, arity, "search", run).keys(0, 0, 0).level(10).since("8.0.0")
 }
 
 const fn reading(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
@@ -60,7 +55,6 @@ const UNKNOWN: &str = "Unknown index name";
 
 impl RedisCall {
     /// Whether it reads an index, and so may need the keys of all groups.
-    #[doc(hidden)]
     pub fn is_search(&self) -> bool {
         self.command().is_some_and(|it| {
             it.keys.first == 0
@@ -189,7 +183,7 @@ fn remove_alias(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn list(reader: &Reader<'_>, _: &[Bytes]) -> Answer {
-    let (store, user) = (reader.store, user_name(reader.call));
+    let (store, user) = (reader.store, reader.call.user.clone());
     let visible = store
         .users()
         .catalog()
@@ -210,7 +204,7 @@ pub(crate) fn prepare<'a>(
             true => Value::error(UNKNOWN),
             false => Value::error(format!("{}: no such index", name.escape_ascii())),
         })?;
-    check_user(store, &user_name(call), schema, false)?;
+    check_user(store, &call.user, schema, false)?;
     Ok((schema, Request::parse(&call.args).map_err(refusal)?))
 }
 
@@ -237,13 +231,13 @@ fn value(reply: Reply) -> Value {
 
 /// Merges the answers of all groups into the reply to a call.
 pub(crate) fn finish(request: &Request, all: Vec<Found>, call: &RedisCall) -> Answer {
-    let is_resp3 = Attachment::of(call).is_some_and(|it| it.module.is_resp3);
+    let is_resp3 = call.attachment.as_ref().is_some_and(|it| it.module.is_resp3);
     let reply = request.finish(all, is_resp3).map(value).map_err(refusal)?;
     super::json::check_reply(reply.weight()).map(|()| reply)
 }
 
 fn search(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    if Attachment::of(reader.call).is_some_and(|it| it.module.probe.is_some()) {
+    if reader.call.attachment.as_ref().is_some_and(|it| it.module.probe.is_some()) {
         // It has gone through the log behind a write of its client. The clerk then locks the store.
         return Ok(Value::Null);
     }

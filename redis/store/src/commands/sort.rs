@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
 
 use super::{
     answers::{bulk, many, too_large_to_load, too_many_bytes},
@@ -215,12 +216,8 @@ pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
     };
     if let Ok(sort) = Sort::read(&call.args, true, true) {
         // The keys that were looked up before an error count too.
-        let _ = sort.run(
-            &call.args[1],
-            &find,
-            read_float(store.level().max(crate::CORRECTIONS)),
-            store,
-        );
+        let _ =
+            sort.run(&call.args[1], &find, read_float(store.level().max(FeatureLevel(2))), store);
     }
     keys.into_inner()
 }

@@ -1,12 +1,11 @@
 //! Commands that remove stream entries with regard to the groups, and XNACK.
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
 
 use super::{
     answers::many,
     arguments::{integer, is},
-    command::{REDIS_8, StoreCommand},
+    command::StoreCommand,
     context::{Answer, Writer},
     errors,
     stream_groups::group_of,
@@ -22,7 +21,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .uses(&["RW update delete"])
         .flags("write fast")
         .since("8.2.0")
-        .level(REDIS_8.0)
+        .level(5)
         .says(
             "key group [KEEPREF|DELREF|ACKED] IDS numids id...",
             "Acknowledges pending entries and removes them from the stream",
@@ -31,12 +30,12 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .uses(&["RW delete"])
         .flags("write fast")
         .since("8.2.0")
-        .level(REDIS_8.0)
+        .level(5)
         .says(
             "key [KEEPREF|DELREF|ACKED] IDS numids id...",
             "Removes entries of a stream, with regard to its groups",
         ),
-    write("xnack", -7, xnack).flags("write fast").since("8.8.0").level(REDIS_8.0).says(
+    write("xnack", -7, xnack).flags("write fast").since("8.8.0").level(5).says(
         "key group SILENT|FAIL|FATAL IDS numids id... [RETRYCOUNT count] [FORCE]",
         "Releases pending entries, so that another consumer may claim them at once",
     ),
@@ -105,7 +104,7 @@ fn remove(writer: &mut Writer<'_>, key: &[u8], group: Option<&Bytes>, args: &[By
     };
     let ids = ids(texts)?;
     // Older versions record even this as a change of the key.
-    if writer.store.level() >= FeatureLevel::CONNECTIONS
+    if writer.store.rules().skips_empty_changes()
         && group.is_some_and(|group| ids.iter().all(|id| stream.pending(group, *id).is_none()))
     {
         return many(writer.store, ids.iter().map(|_| Value::Integer(ABSENT)), Value::Array);

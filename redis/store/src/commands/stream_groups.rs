@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
 
 use super::{
     answers::many,
@@ -223,7 +222,7 @@ fn change_pending<T>(
     (group, ids): (&[u8], &[Id]),
     change: impl FnOnce(&mut Stream) -> T,
 ) -> Result<T, Value> {
-    let indexes_early = writer.store.level() >= FeatureLevel::LOW_COSTS;
+    let indexes_early = writer.store.rules().indexes_pending_early();
     match writer.is_redis_8() && !ids.is_empty() {
         true => writer.change_unwatched(key, |stream| {
             let answer = stream.reindexing(group, ids, change);

@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{
     arguments::{integer, is},
-    command::{REDIS_8, StoreCommand},
+    command::StoreCommand,
     context::{Answer, Writer},
     errors,
     streams::{id, now, write},
@@ -16,14 +16,14 @@ use crate::{
 };
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
-    write("xcfgset", -2, xcfgset).flags("write fast").since("8.6.0").level(REDIS_8.0).says(
+    write("xcfgset", -2, xcfgset).flags("write fast").since("8.6.0").level(5).says(
         "key [IDMP-DURATION duration] [IDMP-MAXSIZE size]",
         "Sets for how many seconds a stream remembers how many messages of each producer",
     ),
     write("xidmprecord", 5, record)
         .flags("write denyoom fast")
         .since("8.6.2")
-        .level(REDIS_8.0)
+        .level(5)
         .says("key producer message id", "Remembers an entry as a producer's message"),
 ];
 

@@ -230,7 +230,7 @@ impl<'a> Options<'a> {
     fn at_level(mut self, level: FeatureLevel) -> Self {
         const NODE_ENTRIES: usize = 100;
         let is_small = self.most.is_some_and(|most| most < NODE_ENTRIES);
-        self.examined_max = (is_small && level >= FeatureLevel::DOCUMENTS).then_some(NODE_ENTRIES);
+        self.examined_max = (is_small && level.rules().trims_by_node()).then_some(NODE_ENTRIES);
         self
     }
 

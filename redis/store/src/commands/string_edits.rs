@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_protocol::{FeatureLevel, cold::Pager};
+use quorate_protocol::cold::Pager;
 
 use super::{context::Writer, errors};
 use crate::{
@@ -73,7 +73,7 @@ pub(super) enum Made {
 
 impl Writer<'_> {
     pub(super) fn has_ropes(&self) -> bool {
-        self.store.level() >= FeatureLevel::LOW_COSTS
+        self.store.rules().has_ropes()
     }
 
     /// The length to which an edit may grow a string.

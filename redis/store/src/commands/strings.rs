@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     arguments::{integer, is},
-    command::{REDIS_8, ReadFn, Run, StoreCommand, WriteFn},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     conditions::Comparison,
     context::{Answer, Reader, Writer},
     decimal, errors,
@@ -68,7 +68,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .keys(2, Keys::COUNTED, 2)
         .flags("write denyoom movablekeys")
         .since("8.4.0")
-        .level(REDIS_8.0)
+        .level(5)
         .says(
             "numkeys key value [key value...] [NX|XX] \
              [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",

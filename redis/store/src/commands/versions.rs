@@ -78,7 +78,7 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         Ok(version @ 1..) => Version(version),
         _ => return Err(Value::error("ERR a version is a number from 1")),
     };
-    if args.len() == 5 && is(&args[4], "FLOOR") && writer.store.level() >= FeatureLevel::ONE_STORE {
+    if args.len() == 5 && is(&args[4], "FLOOR") && writer.store.rules().remembers_deletions() {
         return raise_floor(writer, &args[1], version);
     }
     let (mut deadline, mut database, mut part, mut at) = (None, writer.database(), None, 4);
@@ -113,7 +113,7 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     if let Some(part) = part.filter(CollectionPart::is_of_json) {
         let is_tree = part.from == 0 && args[2].get(4..).is_some_and(quorate_json::begins_tree);
-        let level = if is_tree { FeatureLevel::TREES } else { FeatureLevel::DOCUMENTS };
+        let level = FeatureLevel(if is_tree { 11 } else { 10 });
         if writer.store.level() < level {
             return Err(Value::error(format!(
                 "TRYAGAIN JSON needs feature level {}: run the newest version on all nodes",

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{apply, awaited_keys, floats, query, streams::ReadOptions};
-use crate::{Key, RedisCall, Store, Value, attachment::user_name};
+use crate::{Key, RedisCall, Store, Value};
 
 /// Commands of one kind on one key are ready together.
 pub type Kind = Bytes;
@@ -21,14 +21,15 @@ pub fn kind(call: &RedisCall) -> Option<Kind> {
 /// Whether a key has something for a blocking command.
 pub fn is_ready(store: &Store, call: &RedisCall, key: &Key) -> bool {
     let args = super::narrowed(&call.args, std::slice::from_ref(key));
-    let poll = RedisCall { args, is_read: true, user: Bytes::new(), ..call.clone() };
+    let poll =
+        RedisCall { args, is_read: true, user: Bytes::new(), attachment: None, ..call.clone() };
     awaited_keys(call).any(|own| own == key)
         && matches!(query(store, &poll, store.time_ms()), Value::Array(_))
 }
 
 /// Returns the error for a blocking command whose user was removed while it waited. A change of rules lets it go on.
 pub fn refusal(store: &Store, call: &RedisCall) -> Option<Value> {
-    let name = user_name(call);
+    let name = call.user.clone();
     (!name.is_empty() && store.users().get(&name).is_none())
         .then(|| Value::error("NOPERM this user was removed while the command waited"))
 }

@@ -114,3 +114,11 @@ fn integer(kind: u8, number: i64, out: &mut BytesMut) {
     out.put_slice(&digits[at..]);
     out.put_slice(b"\r\n");
 }
+
+/// Appends a request: its name and arguments.
+pub fn encode_command<A: AsRef<[u8]>>(args: &[A], out: &mut BytesMut) {
+    length(b'*', args.len(), out);
+    for arg in args {
+        bulk(arg.as_ref(), out);
+    }
+}

@@ -1,4 +1,4 @@
-//! Encoders and decoders for the Redis protocol, RESP2 and RESP3, for servers and clients.
+//! Encoders and decoders for the Redis protocol, RESP2 and RESP3.
 //!
 //! ```text
 //!   client          gateway
@@ -9,7 +9,6 @@
 //! Decoding is zero-copy: an argument is a slice of the read buffer. Memory usage is proportional
 //! to the bytes that a peer has sent, never to the lengths that it declares.
 
-pub mod client;
 mod encode;
 mod inline;
 mod line;
@@ -17,6 +16,6 @@ pub mod request;
 mod value;
 
 pub use crate::Value;
-pub use encode::encode;
+pub use encode::{encode, encode_command};
 pub use request::{Decoder, ProtocolError};
 pub use value::Protocol;

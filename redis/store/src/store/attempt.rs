@@ -120,7 +120,6 @@ impl Store {
     }
 
     /// Whether an attempt is running, so that a command may access any key.
-    #[doc(hidden)]
     pub fn records_access(&self) -> bool {
         self.access.is_some()
     }

@@ -3,8 +3,6 @@
 //! The store records changes while it applies entries, but only if a client listens. They are not
 //! replicated state.
 
-use quorate_protocol::FeatureLevel;
-
 use super::{Address, Store, key_hash::hash};
 use crate::{Database, Key, attachment::Tracker};
 
@@ -92,7 +90,6 @@ impl Store {
     }
 
     /// Takes the keys that have changed since the last call, and sets whether to record further ones.
-    #[doc(hidden)]
     pub fn take_touched(&mut self, is_wanted: bool) -> Touched {
         std::mem::replace(&mut self.touched, is_wanted.then(Touched::default)).unwrap_or_default()
     }
@@ -110,10 +107,9 @@ impl Store {
     }
 
     /// Records a mark. Below its feature level, a move counts as a change of any key.
-    #[doc(hidden)]
     pub fn note_mark(&mut self, mark: Mark) {
         let Some(ChangeTracker { changes, .. }) = &mut self.notes else { return };
-        if self.level >= FeatureLevel::CONNECTIONS && changes.events.len() < EVENTS_MAX {
+        if self.level.rules().knows_connections() && changes.events.len() < EVENTS_MAX {
             let (database, key) = (Database::FIRST, quorate_protocol::encode(&mark));
             changes.events.push(KeyEvent { database, key, name: Mark::NAME });
         } else {

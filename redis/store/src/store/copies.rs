@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
     Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Frozen,
-    Kind, Loaded, Need, ROPE_FORM, RemoteCalls, Store, Stretches, hash, listing::Unlisted,
+    Kind, Loaded, Need, RemoteCalls, Store, Stretches, hash, listing::Unlisted,
 };
 use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 
@@ -26,13 +26,13 @@ pub struct Copies {
     pub(super) entries: Vec<EntryCopy>,
     /// The highest deleted version in the hash slots of the entries.
     pub(super) lost: BTreeMap<u16, Version>,
-    /// The recent deletions of lent keys, by hash slot. Requires feature level 5.
+    /// The recent deletions of lent keys, by hash slot.
     #[serde(default)]
     pub(super) deleted: BTreeMap<u16, Deletions>,
-    /// From a lender: the calls that it has tried. To a lender: the calls to commit. Requires feature level 5.
+    /// From a lender: the calls that it has tried. To a lender: the calls to commit.
     #[serde(default)]
     pub(super) calls: RemoteCalls,
-    /// The highest version that the lender has given out, if it lends the shared state. Requires feature level 7.
+    /// The highest version that the lender has given out, if it lends the shared state.
     #[serde(default)]
     pub(super) highest: Option<Version>,
     #[serde(default)]
@@ -170,34 +170,6 @@ impl Copies {
             Watched { database: *database, key: key.clone(), version }
         };
         self.entries.iter().map(condition).collect()
-    }
-
-    /// Whether the copies include deletions or remote calls, which only groups at feature level 5 can read.
-    pub fn need_level_5(&self) -> bool {
-        !self.deleted.is_empty() || !self.calls.is_empty()
-    }
-
-    /// Whether the copies include a rope, the highest version or unlisted keys, which only groups at feature level 7 can read.
-    pub fn need_level_7(&self) -> bool {
-        let is_rope = |copy: &EntryCopy| match &copy.value {
-            ValueCopy::Omitted { form, .. } => *form == ROPE_FORM,
-            ValueCopy::Collection(parts) => parts.iter().any(|(part, _)| part.is_of_string()),
-            ValueCopy::Absent | ValueCopy::String(_) => false,
-        };
-        self.highest.is_some() || !self.unlisted.is_empty() || self.entries.iter().any(is_rope)
-    }
-
-    /// Whether the copies include JSON or searches, which only groups at feature level 10 can read.
-    #[doc(hidden)]
-    pub fn need_level_10(&self) -> bool {
-        let is_json = |copy: &EntryCopy| match &copy.value {
-            ValueCopy::Omitted { form, .. } => *form == super::JSON_FORM,
-            ValueCopy::Collection(parts) => parts.iter().any(|(part, _)| part.is_of_json()),
-            ValueCopy::Absent | ValueCopy::String(_) => false,
-        };
-        !self.unlisted.answers.is_empty()
-            || self.calls.need_level_10()
-            || self.entries.iter().any(is_json)
     }
 
     /// Whether no key has changed between two copies of the same keys. Comparing versions suffices,
@@ -424,7 +396,6 @@ impl<'a> Copier<'a> {
 
 impl Store {
     /// Returns a key's version as a condition of `WATCH` has it, and its value if that is a string of up to `bytes_max`.
-    #[doc(hidden)]
     pub fn glance(
         &self,
         database: Database,

@@ -6,8 +6,6 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use quorate_protocol::FeatureLevel;
-
 use super::{Address, Entry, Slot, Store};
 use crate::{Database, HASH_SLOT_COUNT, Numbering, Version};
 
@@ -223,8 +221,7 @@ impl Store {
         slots.sort_unstable();
         slots.dedup();
         let is_all = database.is_none_or(|it| it == Database::FIRST && self.totals.elsewhere == 0);
-        if let Some(database) = database.filter(|_| !is_all && self.level < FeatureLevel::LOW_COSTS)
-        {
+        if let Some(database) = database.filter(|_| !is_all && !self.rules().numbers_databases()) {
             let slots = slots.iter().filter_map(|at| self.slots[*at].as_ref());
             let held =
                 Vec::from_iter(slots.flat_map(|slot| slot.of_database(database, 0)).cloned());

@@ -48,7 +48,7 @@ impl Deadline {
         Deadline(time_ms.min(!CALENDAR))
     }
 
-    /// Creates a deadline in Unix time. Requires [`CORRECTIONS`](super::CORRECTIONS).
+    /// Creates a deadline in Unix time.
     pub(crate) fn by_calendar(unix_ms: u64) -> Deadline {
         Deadline(unix_ms | CALENDAR)
     }

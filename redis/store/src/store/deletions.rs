@@ -88,7 +88,7 @@ impl Deletions {
 impl Slot {
     /// Makes new keys start above the version of a removed entry.
     pub(super) fn note_deleted(&mut self, deletion: Deletion, level: FeatureLevel) {
-        match level >= FeatureLevel::ONE_STORE && deletion.version > self.deleted.forgotten {
+        match level.rules().remembers_deletions() && deletion.version > self.deleted.forgotten {
             true => self.remember(deletion),
             false => self.raise_lost(deletion.version),
         }

@@ -26,7 +26,7 @@ pub enum DirtySlot {
     Hashes(Arc<BTreeSet<u32>>),
     /// All keys count as changed.
     All,
-    /// Like `Hashes`, with the edit lists of some of those keys. Requires feature level 5.
+    /// Like `Hashes`, with the edit lists of some of those keys.
     Edited(Arc<BTreeSet<u32>>, Arc<BTreeMap<u32, EditList>>),
 }
 

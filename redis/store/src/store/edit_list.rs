@@ -32,7 +32,7 @@ impl Edit {
     }
 }
 
-/// The edits of one collection during one round. Requires feature level 5.
+/// The edits of one collection during one round.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EditList {
     pub(super) database: Database,

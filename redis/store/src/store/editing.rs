@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_protocol::{FeatureLevel, log::Index};
+use quorate_protocol::log::Index;
 
 use super::{
     Address, Deadline, DirtySlot, Earliest, EditList, Entry, Store, Unix, edit_list::Edit, hash,
@@ -114,9 +114,7 @@ impl Store {
             (self.dirty.get(usize::from(place.0))?.as_ref()?, self.entry(address)?);
         let is_repeated = match entry.is_rope() {
             true => ON_ROPES.contains(&command.name),
-            false if entry.is_json() => {
-                command.group == "json" && self.level >= FeatureLevel::TREES
-            }
+            false if entry.is_json() => command.group == "json" && self.rules().has_json_trees(),
             false => GROUPS.contains(&command.group),
         };
         let items = items(entry).filter(|_| is_repeated || ON_DEADLINES.contains(&command.name))?;

@@ -548,7 +548,7 @@ impl Entry {
     }
 
     /// Like `text`, but treats other types as an empty string, as some commands do below
-    /// [`CORRECTIONS`](super::CORRECTIONS).
+    /// feature level 2.
     pub(crate) fn taken_for_text(&self) -> Text {
         Text::of(self.clone())
     }
@@ -580,8 +580,8 @@ impl Entry {
             None => (0, allocated(bytes)),
         };
         // Below that level, older replicas count the pointer for every entry.
-        let words =
-            u64::from(self.has_deadline()) + u64::from(outside > 0 || level < FeatureLevel::TREES);
+        let words = u64::from(self.has_deadline())
+            + u64::from(outside > 0 || !level.rules().counts_small_entries());
         let head = OVERHEAD_BYTES + 8 * words + self.key().len() as u64;
         ROW_BYTES + allocated(head + inline) + outside
     }

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Address, CORRECTIONS, Deletion, Earliest, Hash, Now, Store, Typed};
+use super::{Address, Deletion, Earliest, Hash, Now, Store, Typed};
 use crate::{Database, Key, RedisCall};
 
 impl Store {
@@ -24,7 +24,7 @@ impl Store {
     /// write has set the calendar yet, as in a new group. A logged read falls back only from
     /// feature level 5 on, because older replicas never do.
     pub(crate) fn now_for_reply(&self, read: &RedisCall, time_ms: u64, is_logged: bool) -> Now {
-        let may_stand_in = !is_logged || self.level >= quorate_protocol::FeatureLevel::ONE_STORE;
+        let may_stand_in = !is_logged || self.rules().reads_bring_clock();
         match self.unix == super::Unix::default() && may_stand_in {
             true => Now { time_ms, unix: self.unix.advanced(read.unix_us / 1000, time_ms) },
             false => self.now_of(read, time_ms),
@@ -33,7 +33,7 @@ impl Store {
 
     /// Updates the calendar from the clock of the node that accepted a write.
     pub(crate) fn set_clock(&mut self, write: &RedisCall) {
-        if write.unix_us == 0 && self.level >= CORRECTIONS {
+        if write.unix_us == 0 && self.rules().has_corrections() {
             return;
         }
         let unix = self.unix.adjusted(write.unix_us / 1000, self.time_ms);

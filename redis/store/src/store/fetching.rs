@@ -33,7 +33,6 @@ impl Store {
     }
 
     /// Says that this much memory is needed for a moment.
-    #[doc(hidden)]
     pub fn make_room_for(&self, bytes: u64) {
         self.pager().into_iter().for_each(|pager| pager.make_room(Transit::COPIES * bytes));
     }
@@ -70,7 +69,6 @@ impl Store {
     }
 
     /// Returns the size of the keys with this hash and of their values, in all databases.
-    #[doc(hidden)]
     pub fn bytes_at(&self, slot: super::HashSlot, hash: u32) -> u64 {
         let entries = self.slots[slot.index()].iter().flat_map(|slot| slot.with_hash(hash));
         entries.map(Entry::weight).sum()

@@ -361,7 +361,7 @@ impl Fields {
 mod tests {
     use std::collections::BTreeMap;
 
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;

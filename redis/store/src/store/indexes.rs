@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_protocol::internal::{Flaw, has_flaw};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_search::{Document, Index, Schema};
 
 use super::{Address, Collection, Deadline, Entry, Hash, Kind, Now, Store, hash};
@@ -227,7 +227,7 @@ impl Store {
             for Built { index, .. } in
                 state.built.values_mut().filter(|it| it.index.schema().covers(key))
             {
-                if entry.is_some() || !has_flaw(Flaw::IndexStale) {
+                if entry.is_some() || !is_planted(Bug::IndexStale) {
                     index.remove((*slot, key), self.index.0);
                 }
                 entry.map(|entry| self.add_to(index, *slot, entry));
@@ -283,7 +283,6 @@ impl Store {
     }
 
     /// Indexes the changes of the log entry that has ended. Returns the indexes that were dropped, which are slow to free.
-    #[doc(hidden)]
     pub fn end_entry(&mut self) -> Option<Box<dyn Send>> {
         self.indexes.settled = self.index.0;
         if self.has_indexes() {
@@ -294,7 +293,6 @@ impl Store {
     }
 
     /// Whether [`Store::build_indexes_further`] has work.
-    #[doc(hidden)]
     pub fn has_unbuilt_indexes(&self) -> bool {
         !self.users.catalog().indexes.is_empty() && {
             let state = self.indexes.lock();
@@ -303,7 +301,6 @@ impl Store {
     }
 
     /// Takes a short step in building the indexes.
-    #[doc(hidden)]
     pub fn build_indexes_further(&mut self) {
         let (mut state, mut work, mut finished) = (self.updated_indexes(), 0, 0);
         let database = state.database;

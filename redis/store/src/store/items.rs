@@ -629,7 +629,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use quorate_test_support::size::sized;
-    use rand::{Rng, SeedableRng, seq::IndexedRandom};
+    use rand::{RngExt, SeedableRng, seq::IndexedRandom};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;

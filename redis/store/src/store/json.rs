@@ -1,13 +1,12 @@
 //! A JSON document, whose items have the layout of [`quorate_json`]. So it is stored, paged and moved like a list.
 
-mod level_10;
-
 use std::ops::Range;
 
 use quorate_json::{Document, Edits, Error};
 use quorate_protocol::FeatureLevel;
 
 use super::Items;
+use crate::legacy::flat_json;
 
 /// A JSON document. Requires feature level 10, and 11 if it is a tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,9 +38,9 @@ impl Json {
     /// Makes a document of a compact text.
     pub(crate) fn of_text(text: &[u8], level: FeatureLevel) -> Json {
         let mut json = Json::default();
-        match level >= FeatureLevel::TREES {
+        match level.rules().has_json_trees() {
             true => quorate_json::store(text, &mut json),
-            false => level_10::store(text, &mut json.0),
+            false => flat_json::store(text, &mut json.0),
         }
         json
     }
@@ -57,9 +56,9 @@ impl Json {
 
     /// Returns the document that replaces this one with a compact text.
     pub(crate) fn with_text(&self, text: &[u8], level: FeatureLevel) -> Json {
-        match level >= FeatureLevel::TREES {
+        match level.rules().has_json_trees() {
             true => Json::of_text(text, level),
-            false => Json(level_10::with_text(self.0.clone(), text)),
+            false => Json(flat_json::with_text(self.0.clone(), text)),
         }
     }
 

@@ -37,7 +37,7 @@ fn contains(outer: Span, inner: Span) -> bool {
     outer.0 <= inner.0 && inner.1 <= outer.1
 }
 
-/// What an operation needs of the keys that it does not name. Requires feature level 7.
+/// What an operation needs of the keys that it does not name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stretches {
     /// How many keys of a stored database each lender lists from a position on.
@@ -45,7 +45,7 @@ pub struct Stretches {
     /// How often they have been extended.
     rounds: u32,
     swaps: bool,
-    /// The searches that each lender answers. Requires feature level 10.
+    /// The searches that each lender answers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) questions: BTreeSet<Bytes>,
 }
@@ -54,12 +54,6 @@ impl Stretches {
     /// Whether the operation swaps databases, and so needs the state that all groups share.
     pub fn swaps(&self) -> bool {
         self.swaps
-    }
-
-    /// Whether they have searches, which only groups at feature level 10 can read.
-    #[doc(hidden)]
-    pub fn need_level_10(&self) -> bool {
-        !self.questions.is_empty()
     }
 
     /// Adds what an attempt has lacked.
@@ -81,7 +75,7 @@ impl Stretches {
     }
 }
 
-/// The keys that are not among some copies, by stored database. Requires feature level 7.
+/// The keys that are not among some copies, by stored database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Unlisted {
     /// From a lender: how many there are in each shard.
@@ -90,7 +84,7 @@ pub(super) struct Unlisted {
     gaps: BTreeMap<(Database, Position), Position>,
     /// To a lender: what to flush before it stores the changes. `None` means all databases.
     pub(super) flushed: Vec<(Option<Database>, Span)>,
-    /// From a lender: each search that it was asked, and its answer. Requires feature level 10.
+    /// From a lender: each search that it was asked, and its answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) answers: Vec<(Bytes, Bytes)>,
 }

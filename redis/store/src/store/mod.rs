@@ -16,7 +16,6 @@ mod copies;
 mod databases;
 mod deadline;
 mod deletions;
-mod deprecated;
 mod dirty;
 mod due;
 mod edit_list;
@@ -61,7 +60,7 @@ use std::{
 };
 
 use quorate_protocol::{
-    FeatureLevel,
+    FeatureLevel, Rules,
     families::Families,
     log::Index,
     planted_bugs::{Bug, is_planted},
@@ -94,7 +93,7 @@ pub use self::{
 };
 pub(crate) use self::{
     capacity::{ELEMENTS_MIN, Room},
-    collection::{Collection, JSON_FORM, List, ROPE_FORM, Set, Typed},
+    collection::{Collection, JSON_FORM, List, Set, Typed},
     deadline::{Earliest, Now},
     deletions::Deletion,
     entry::Content,
@@ -133,13 +132,6 @@ const SMALL_BYTES_MAX: u64 = 16 * 1024;
 const PREFETCH_BYTES: usize = 512;
 /// Further entries would push the first ones out of the processor's cache.
 pub const PREFETCH_KEYS_MAX: usize = 4096;
-
-/// The first feature level at which versions are never reused and keys may have deadlines.
-pub(crate) const LASTING_VERSIONS: FeatureLevel = FeatureLevel(1);
-
-/// The feature level that fixes the command bugs of commit `008dd5c`. Lower levels keep the bugs,
-/// because nodes of that version may be in the group and all replicas must behave identically.
-pub const CORRECTIONS: FeatureLevel = FeatureLevel(2);
 
 /// The deterministic key/value store.
 #[derive(Clone, Debug)]
@@ -323,9 +315,15 @@ impl Store {
     /// Sets the group's feature level.
     pub fn set_level(&mut self, level: FeatureLevel) {
         self.level = level;
-        if level >= FeatureLevel::LOW_COSTS && self.highest.is_none() {
+        if level.rules().tracks_highest_version() && self.highest.is_none() {
             self.find_highest_version();
         }
+    }
+
+    /// The rules of its feature level.
+    #[inline]
+    pub fn rules(&self) -> Rules {
+        self.level.rules()
     }
 
     /// The function libraries.
@@ -457,7 +455,6 @@ impl Store {
     }
 
     /// Like `prefetch`, for the first `bytes` of the entries with these hash slots and hashes.
-    #[doc(hidden)]
     pub fn prefetch_places(&self, places: impl Iterator<Item = (HashSlot, u32)>, bytes: usize) {
         let found =
             |(slot, hash): (HashSlot, u32)| Some((self.slots[slot.index()].as_ref()?, hash));
@@ -641,7 +638,7 @@ impl Store {
     pub(crate) fn remove(&mut self, address: Address<'_>) -> Option<Entry> {
         let at = self.slot_of(address.key).index();
         let deletion = Deletion::of(self.slots[at].as_ref()?.get(address)?, self.numbering());
-        let lasts = self.level >= LASTING_VERSIONS && !is_planted(Bug::LostVersionForgotten);
+        let lasts = self.rules().versions_last() && !is_planted(Bug::LostVersionForgotten);
         let (now, level) = (self.now(), self.level);
         if !is_planted(Bug::DeletionNotHandedOver) {
             self.mark_key(at, address.key);

@@ -218,7 +218,7 @@ pub(super) fn estimate(form: u8, items: usize, bytes: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng, seq::IndexedRandom};
+    use rand::{RngExt, SeedableRng, seq::IndexedRandom};
     use rand_chacha::ChaCha8Rng;
 
     use super::{

@@ -31,7 +31,6 @@ impl CollectionPart {
     }
 
     /// Whether it belongs to a JSON document. Such a part requires feature level 10.
-    #[doc(hidden)]
     pub fn is_of_json(&self) -> bool {
         self.form == super::JSON_FORM
     }

@@ -50,7 +50,7 @@ impl KeyCalls {
     }
 }
 
-/// The commands of an operation that run at their keys. They require feature level 5.
+/// The commands of an operation that run at their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RemoteCalls {
@@ -60,17 +60,6 @@ pub struct RemoteCalls {
 }
 
 impl RemoteCalls {
-    /// Whether one of them is a command that only groups at feature level 10 know.
-    #[doc(hidden)]
-    pub fn need_level_10(&self) -> bool {
-        let mut commands = self
-            .by_key
-            .values()
-            .flat_map(|it| &it.calls)
-            .filter_map(|call| crate::Row::of(&call.args).command(&call.args));
-        commands.any(|command| command.level >= quorate_protocol::FeatureLevel::DOCUMENTS)
-    }
-
     /// Whether there is no call and no time.
     pub fn is_empty(&self) -> bool {
         self.by_key.is_empty() && self.clock_ms.is_none()

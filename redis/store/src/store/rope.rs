@@ -12,7 +12,7 @@ use crate::STRING_BYTES_MAX;
 
 const PIECE_BYTES: usize = 2048;
 
-/// A string in pieces. Requires feature level 7.
+/// A string in pieces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rope {
     pieces: Items,
@@ -137,7 +137,7 @@ impl Rope {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;

@@ -171,7 +171,7 @@ impl Slot {
         let is_gone = |table: &Table| database.is_none_or(|one| one == table.database);
         (gone.tables, self.tables) =
             std::mem::take(&mut self.tables).into_iter().partition(is_gone);
-        match level >= FeatureLevel::ONE_STORE && gone.totals().keys <= FLUSHED_KEYS_MAX {
+        match level.rules().remembers_deletions() && gone.totals().keys <= FLUSHED_KEYS_MAX {
             true => gone
                 .iter()
                 .for_each(|entry| self.note_deleted(Deletion::of(entry, numbering), level)),
@@ -335,7 +335,7 @@ impl Eq for Slot {}
 mod tests {
     use std::collections::BTreeMap;
 
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::{super::hash, *};

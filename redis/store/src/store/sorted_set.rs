@@ -400,7 +400,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use quorate_test_support::size::sized;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;

@@ -551,7 +551,7 @@ impl Stream {
 mod tests {
     use std::collections::BTreeMap;
 
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;

@@ -143,7 +143,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use quorate_protocol::FeatureLevel;
-    use rand::{Rng, SeedableRng, seq::IndexedRandom};
+    use rand::{RngExt, SeedableRng, seq::IndexedRandom};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;

@@ -183,7 +183,6 @@ impl Store {
     }
 
     /// Frees the changes that were taken last, because they are saved.
-    #[doc(hidden)]
     pub fn drop_saved(&mut self) {
         self.unsaved.taken = vec![];
     }

@@ -2,8 +2,6 @@
 
 use std::ops::RangeInclusive;
 
-use quorate_protocol::FeatureLevel;
-
 use super::{Address, Deletion, Deletions, Entry, Slot, Store, hash};
 use crate::{HashSlot, Version, Watched};
 
@@ -14,7 +12,7 @@ impl Store {
     /// Whether a condition of a transaction holds.
     pub fn is_unchanged(&self, Watched { database, key, version }: &Watched) -> bool {
         let address = self.address(*database, key);
-        let since = version.as_absent_since().filter(|_| self.level >= FeatureLevel::ONE_STORE);
+        let since = version.as_absent_since().filter(|_| self.rules().remembers_deletions());
         let Some(lost) = since else {
             return self.version(Address::new(*database, key)) == *version;
         };

@@ -427,13 +427,11 @@ impl Users {
     }
 
     /// The keyspace events that a client has chosen, if any has.
-    #[doc(hidden)]
     pub fn event_classes(&self) -> Option<EventClasses> {
         self.settings.event_classes
     }
 
     /// The seconds after which all nodes close an idle connection, or 0.
-    #[doc(hidden)]
     pub fn idle_s_max(&self) -> u64 {
         self.settings.idle_s_max
     }
@@ -470,19 +468,16 @@ impl Users {
     }
 
     /// The commands that define the store's indexes and their aliases. Only a group at feature level 10 can read any.
-    #[doc(hidden)]
     pub fn index_commands(&self) -> impl Iterator<Item = Vec<Bytes>> {
         self.catalog().commands()
     }
 
     /// Whether the indexes were defined or dropped since `earlier` was copied, even if they are the same again.
-    #[doc(hidden)]
     pub fn has_touched_indexes(&self, earlier: &Users) -> bool {
         !Arc::ptr_eq(self.catalog(), earlier.catalog())
     }
 
     /// A copy with only the indexes.
-    #[doc(hidden)]
     #[must_use]
     pub fn only_indexes(&self) -> Users {
         Users {

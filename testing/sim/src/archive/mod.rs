@@ -70,15 +70,13 @@ impl Archiving {
         }
         let ((send, mut jobs), status, clock) =
             (unbounded_channel::<Job>(), self.status.clone(), world.clone());
-        let addressed = replicas.clone();
         let wiring = Wiring::new(
             Arc::new(world.net.clone()),
             move || servers.clone(),
             move || replicas.rsms(),
             Sender::from_fn(move |_, job| _ = send.send(job)),
             Sender::from_fn(move |_, now| *lock(&status) = now),
-        )
-        .addressing(move |group| addressed.archiving(group));
+        );
         let worker = world.spawn(async move {
             let mut running = JoinSet::new();
             while let Some(job) = jobs.recv().await {

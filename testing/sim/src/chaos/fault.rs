@@ -500,9 +500,7 @@ pub(super) fn draw(rng: &mut Rng, kind: Kind, servers: &[NodeId], clients: usize
         Kind::Waits => Fault::PauseClient { client: rng.below(clients.max(1) as u64) as usize, ms },
         Kind::Upgrades => {
             // Mostly upgrade, because the level rises only when all servers support it.
-            let FeatureLevel(newest) = FeatureLevel::NEWEST;
-            let level = if rng.permille(850) { newest } else { rng.below(newest.into()) as u32 };
-            let level = FeatureLevel(level);
+            let level = if rng.permille(850) { FeatureLevel::NEWEST } else { FeatureLevel::OLDEST };
             Fault::Upgrade { node, level, down_ms }
         }
     }

@@ -8,9 +8,7 @@ use std::{
 
 use derive_more::Display;
 use quorate_placement::{Placer, Progress};
-use quorate_protocol::{
-    Address, Change, Configuration, FeatureLevel, GroupId, NodeId, log::Request,
-};
+use quorate_protocol::{Address, Change, Configuration, GroupId, NodeId, log::Request};
 use quorate_runtime::Rng;
 use quorate_shardmaster::{Command, Setting, Site};
 use serde::{Deserialize, Serialize};
@@ -150,7 +148,7 @@ async fn divide(world: &World) {
             } else {
                 None
             };
-            has_level |= status.is_some_and(|status| status.feature_level >= FeatureLevel::GROWTH);
+            has_level |= status.is_some_and(|status| status.feature_level.is_served());
         }
         if has_level {
             request(world, GROUP, &Change::Divide(vec![]));

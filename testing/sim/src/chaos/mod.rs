@@ -44,7 +44,3 @@ pub use play::{Failed, Played, play, play_hashed, play_recorded, play_traced};
 pub use schedule::{Ask, Op, Plan, Schedule, ScheduleError, Step};
 pub use shrink::shrink;
 pub use transcript::transcript;
-
-/// The former name of [`ShardLayout`].
-#[deprecated(note = "use `ShardLayout`")]
-pub type Divided = ShardLayout;

@@ -247,7 +247,7 @@ impl Player {
             copies: schedule.steps.iter().any(copies_disks).then(|| Copies::new(world).into()),
             world: world.clone(),
             record: Record::new(world),
-            tellers: Tellers::new(world, schedule.newest),
+            tellers: Tellers::new(world),
             sessions: schedule.clients.clone(),
             value_bytes: schedule.value_bytes,
             load: schedule.load,
@@ -301,7 +301,7 @@ impl Player {
             Some(layout) => {
                 let admin = Client::new(world, vec![]);
                 groups::form(world, &admin, layout).await;
-                if schedule.newest && schedule.has_transfers() {
+                if schedule.has_transfers() {
                     groups::await_loans(world, &placed, "groups-lend-keys").await?;
                 }
                 Some(admin)
@@ -371,7 +371,7 @@ impl Player {
             None => admin,
         };
         if let Some(admin) = admin.filter(|_| schedule.has_transfers()) {
-            self.check_accounts(&admin, &placed, schedule.newest).await?;
+            self.check_accounts(&admin, &placed).await?;
         }
         for group in placed {
             check_group(world, schedule, group).await?;
@@ -450,15 +450,8 @@ impl Player {
     }
 
     /// Checks that no key stays lent, and that all transfers and reads fit one serial order.
-    async fn check_accounts(
-        &self,
-        client: &Client,
-        groups: &Groups,
-        is_enabled: bool,
-    ) -> Result<(), Violation> {
-        if is_enabled {
-            groups::await_loans(&self.world, groups, "lent-keys-return").await?;
-        }
+    async fn check_accounts(&self, client: &Client, groups: &Groups) -> Result<(), Violation> {
+        groups::await_loans(&self.world, groups, "lent-keys-return").await?;
         if !self.tellers.read_each(client).await {
             return Err(Violation::new(
                 "lent-keys-return",

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use quorate_node::recover::read_checkpoint;
-use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, Role, log::Index};
+use quorate_protocol::{GroupId, Name, NodeId, Role, log::Index};
 use tokio::time::Instant;
 
 use super::{groups, limits::CONVERGE_MAX, schedule::Schedule};
@@ -39,7 +39,7 @@ pub(super) async fn check_group(
     let settled = Instant::now();
     // A replica ignores the request while it writes a checkpoint, so retry.
     let mut asked: Option<(u64, Instant)> = None;
-    let level = loop {
+    loop {
         if settled.elapsed() > CONVERGE_MAX {
             let text =
                 format!("the replicas of {group} do not reach checkpoints at the same index");
@@ -53,7 +53,7 @@ pub(super) async fn check_group(
         let saved: BTreeSet<u64> = statuses.iter().map(|status| status.checkpointed).collect();
         let same = applied.len() == 1 && statuses.len() == members.len();
         if same && applied == saved {
-            break statuses[0].feature_level;
+            break;
         }
         if let (true, Some(at)) = (same, applied.first())
             && asked.is_none_or(|(index, when)| index != *at || when.elapsed() > ASK_AGAIN)
@@ -62,11 +62,11 @@ pub(super) async fn check_group(
             members.iter().for_each(|node| groups::take_checkpoints(world, *node));
         }
         world.sleep_ms(50).await;
-    };
+    }
     let mut first: Option<(NodeId, Vec<u8>)> = None;
     for node in members {
         // Each replica writes deltas of its own, so only the state in them is comparable.
-        let newest = match level >= FeatureLevel::ONE_STORE && group != GroupId(0) {
+        let newest = match group != GroupId(0) {
             true => saved_state(world, node, group)?,
             false => world.newest_checkpoint_of(node, group),
         };

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use quorate_kvserver::Machine;
 use quorate_protocol::GroupId;
-use quorate_rsm::StateMachine;
+use quorate_rsm::ReplicatedMachine;
 use quorate_shardmaster::ShardId;
 
 use super::violation::{Checked, broken};
@@ -37,7 +37,7 @@ impl Checker {
     pub(super) fn on_machine(&mut self, group: GroupId, machine: &Machine) -> Checked {
         let Some(configuration) = machine.configuration() else { return Ok(()) };
         let known = self.groups.entry(group).or_default();
-        if machine.change_count() <= known.changes {
+        if machine.signals().changes <= known.changes {
             return Ok(());
         }
         if configuration.number < known.number {
@@ -51,7 +51,7 @@ impl Checker {
             self.owners.remove(slots.start());
         }
         *known = Furthest {
-            changes: machine.change_count(),
+            changes: machine.signals().changes,
             number: configuration.number,
             served: machine.served().map(|shard| shard.slots(configuration.shards())).collect(),
         };

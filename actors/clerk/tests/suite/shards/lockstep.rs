@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_clerk::MAY_BUNDLE;
-use quorate_kvserver::{Op, Reply, internal::undivided};
+use quorate_clerk::Order;
+use quorate_kvserver::{Op, Reply, undivided};
 use quorate_protocol::FeatureLevel;
 use quorate_rsm::Outcome as Answer;
 
@@ -43,7 +43,7 @@ impl<'a> Load<'a> {
             for (stream, _) in self.due.iter().filter(|(_, at)| **at == now) {
                 let ops = (0..self.keys as u16).map(|at| put(at % 2 * 2, "v")).collect();
                 let op = Op::Atomic { conditions: vec![], ops };
-                scene.post(vec![(*stream, stream | MAY_BUNDLE, op)]);
+                scene.post(vec![(*stream, Order::bundled(*stream), op)]);
             }
             scene.after(1).await;
             self.under_way.extend(scene.sent().into_iter().map(|sent| (now + TOOK_MS, sent)));

@@ -22,7 +22,7 @@ use quorate_dashboard::{
 use quorate_kvserver::{Machine, Op, backup::Capture};
 use quorate_persistence::{FullDiskSwitch, JournalSubscribers};
 use quorate_protocol::{GroupId, Incarnation, Member, Name, NodeId, Protocol, Role, log::Index};
-use quorate_rsm::{At, StateMachine, Status};
+use quorate_rsm::{At, Status};
 use quorate_runtime::{Actor, Context, Limits, Mailbox, Message, Node, PendingActor, Sender};
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -83,7 +83,7 @@ fn captured(group: u32) -> Captured {
         let mut machine = Machine::whole();
         for key in 0..keys {
             let op = Op::command([b"set".to_vec(), format!("k{key}").into(), vec![b'v'; bytes]]);
-            machine.apply(At { index: Index(7), time_ms: 0 }, op.into());
+            machine.execute_alone(At { index: Index(7), time_ms: 0 }, op.into());
         }
         Arc::new(machine.capture(Index(7)))
     };
@@ -163,6 +163,11 @@ pub(crate) fn build(plan: Plan) -> Scene {
     });
     let (asked, told) = (rsm.clone(), rsm.clone());
     let sources = Sources {
+        local_token: None,
+        zone: None,
+        values_on_disk: false,
+        archive: None,
+        authority: None,
         placement: Sender::from_fn(|from, reply: Sender<_>| {
             reply.send(from, serde_json::Value::Null)
         }),
@@ -212,7 +217,7 @@ pub(crate) fn build(plan: Plan) -> Scene {
         token: None,
         names: vec!["node-1.example".into()],
     };
-    let http = spawn_thread(TcpListener::bind("127.0.0.1:0").unwrap(), sources).unwrap();
+    let http = spawn_thread(TcpListener::bind("127.0.0.1:0").unwrap(), sources, None).unwrap();
     Scene { acceptor, rsm, node, cluster, http, _alive: alive }
 }
 

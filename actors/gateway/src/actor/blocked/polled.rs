@@ -1,5 +1,4 @@
-//! Blocked commands that no group queues: those that consume nothing, those on keys of several groups, and all below feature
-//! level 9.
+//! Blocked commands that no group queues: those that consume nothing, and those on keys of several groups.
 //!
 //! Commands that wait for the same data share a queue, which has one readiness query pending at a replica. When there is data,
 //! the clients retry in order until one finds nothing. So each element is popped through the log, by exactly one client.

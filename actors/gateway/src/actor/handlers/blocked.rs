@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_clerk::{Message as ToClerk, Outcome, Outcomes, Refusal};
-use quorate_kvserver::internal::Notice;
+use quorate_kvserver::Notice;
 use quorate_runtime::Context;
 
 use crate::{
@@ -83,7 +83,7 @@ impl Gateway {
                             .clerk
                             .send(ctx.name(), ToClerk::Wait { token, op, reply: reply(ctx) });
                     }
-                    Effect::Tell(token, op) => ops.push((token, quorate_clerk::UNORDERED, op)),
+                    Effect::Tell(token, op) => ops.push((token, quorate_clerk::Order::NONE, op)),
                     // A client's user may have been removed. This is repeated once the users are fresh.
                     Effect::Retry if !self.require_fresh_users(ctx) => {}
                     Effect::Retry => self.blocked.retry(&mut self.clients, self.info.clock_us),
@@ -110,9 +110,7 @@ impl Gateway {
                 }
             }
             if !ops.is_empty() {
-                self.config
-                    .clerk
-                    .send(ctx.name(), ToClerk::SubmitInStreams { ops, reply: reply(ctx) });
+                self.config.clerk.send(ctx.name(), ToClerk::Submit { ops, reply: reply(ctx) });
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use quorate_kvserver::commands;
 use quorate_runtime::Context;
-use rand::{TryRngCore, rngs::OsRng};
+use rand::{TryRng, rngs::SysRng};
 
 use crate::{
     CommandStats, ConnectionId, Connections, GatewayCall, Seq,
@@ -97,7 +97,7 @@ impl Gateway {
 
 fn password(digits: usize) -> Value {
     let mut bytes = vec![0; digits.div_ceil(2)];
-    if let Err(error) = OsRng.try_fill_bytes(&mut bytes) {
+    if let Err(error) = SysRng.try_fill_bytes(&mut bytes) {
         return Value::error(format!("ERR no randomness from the system: {error}"));
     }
     let mut password: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();

@@ -3,10 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use quorate_kvserver::{
-    Changes, HashSlot, KeyEvent,
-    internal::{Mark, Tracker},
-};
+use quorate_kvserver::{Changes, HashSlot, KeyEvent, Mark, Tracker};
 use quorate_protocol::{GroupId, NodeId};
 use quorate_runtime::Context;
 
@@ -58,10 +55,9 @@ impl Gateway {
         }
     }
 
-    /// Whether all expected confirmations have arrived. Nodes of older versions send none.
+    /// Whether all expected confirmations have arrived.
     fn has_relays(&self) -> bool {
         self.info.redirects()
-            || self.info.replicas.may_lack_one_store()
             || self.info.topology.relays().all(|node| self.caches.feeds.has_node(node))
     }
 
@@ -97,12 +93,10 @@ impl Gateway {
         for node in self.remote_listeners.count(group, messages, &self.info.topology) {
             let parts = runs.iter().map(|(mark, events)| (*mark, *events, false));
             for (mark, events, has_more) in parts.chain(has_more.then_some((None, &[][..], true))) {
-                let (mut publications, reads_marks) = (named(events), self.news.speaks(node));
-                publications.extend(mark.filter(|_| reads_marks).map(relayed_mark));
-                let has_more = has_more || !reads_marks && matches!(mark, Some(Mark::Moved(..)));
+                let (publications, keys) = (named(events), keys(events));
                 self.send_to_node(
                     node,
-                    Message::Relayed { publications, keys: keys(events), has_more },
+                    Message::Relayed { publications, keys, has_more, mark },
                     ctx,
                 );
             }
@@ -125,18 +119,11 @@ impl Gateway {
     /// Handles the changes of a group that has no replica here.
     pub(in crate::actor) fn on_relayed(
         &mut self,
-        mut publications: Vec<Publication>,
-        keys: &[Bytes],
-        has_more: bool,
+        (publications, keys): (&[Publication], &[Bytes]),
+        (has_more, mark): (bool, Option<Mark>),
         ctx: &mut Context<Self>,
     ) {
-        let mark = publications.pop_if(|last| last.is_of_shard);
-        self.notify(
-            mark.and_then(|it| quorate_protocol::decode(&it.message).ok()),
-            &publications,
-            keys,
-            ctx,
-        );
+        self.notify(mark, publications, keys, ctx);
         if has_more {
             self.invalidate_all(ctx);
         }
@@ -255,13 +242,4 @@ fn credit_scripts(runs: Vec<(Option<Mark>, &[KeyEvent])>) -> Vec<(Option<Mark>, 
     }
     credited.reverse();
     credited
-}
-
-/// A mark travels as the last publication, on a shard channel, which no keyspace event has.
-fn relayed_mark(mark: Mark) -> Publication {
-    Publication {
-        channel: Bytes::new(),
-        message: quorate_protocol::encode(&mark),
-        is_of_shard: true,
-    }
 }

@@ -6,7 +6,7 @@ use quorate_protocol::NodeId;
 use quorate_runtime::Context;
 
 use crate::{
-    ConnectionId, Feed, Message, Pause,
+    ConnectionId, Message, Pause,
     actor::{
         Gateway, Timer,
         news::{Effect, Order},
@@ -69,21 +69,13 @@ impl Gateway {
     }
 
     pub(in crate::actor) fn spread_news(&mut self, ctx: &mut Context<Self>) {
-        let mut peers = self.info.topology.peers().iter();
-        self.info.topology.may_have_older_peer =
-            peers.any(|peer| peer.alive && !self.news.speaks(peer.node));
         self.blocked.look(&self.info);
         // A released client may cause further news, which must follow these.
         let mut released = vec![];
         for effect in self.news.take_effects() {
             match effect {
                 Effect::Send(node, news) => {
-                    let news = Some(quorate_protocol::encode(&news));
-                    self.send_to_node(
-                        node,
-                        Message::Relaying(Feed { news, ..Feed::default() }),
-                        ctx,
-                    );
+                    self.send_to_node(node, Message::News(quorate_protocol::encode(&news)), ctx);
                 }
                 Effect::Obey(order) => self.obey(&order, ctx),
                 Effect::Silent(owner) => self.blocked.report_silent(owner, &self.info),

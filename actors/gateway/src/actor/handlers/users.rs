@@ -1,6 +1,6 @@
 //! Keeps the copy of the users fresh, and suspends the clients that need it.
 
-use quorate_clerk::{Message as ToClerk, Outcomes};
+use quorate_clerk::{Message as ToClerk, Order, Outcomes};
 use quorate_runtime::{Context, Sender};
 
 use crate::{
@@ -81,6 +81,7 @@ impl Gateway {
         for effect in effects {
             match effect {
                 UserEffect::Ask(ops) => {
+                    let ops = ops.into_iter().map(|(token, op)| (token, Order::NONE, op)).collect();
                     let reply = outcomes_to(users::OWN, ctx.mailbox());
                     self.config.clerk.send(me, ToClerk::Submit { ops, reply });
                 }

@@ -10,8 +10,7 @@ use quorate_gateway::{
     MembershipOutcome, NodeInfo, Program, Session, Submission, Topology, Work,
 };
 use quorate_kvserver::{Op, RedisCall, Reply as StoreReply, Store, Value, users::Users};
-use quorate_protocol::{FeatureLevel, GroupId, NodeId, log::Index};
-use quorate_rsm::{At, StateMachine};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_shardmaster::{Command, Reply, ShardMaster};
 
 pub(crate) mod redis;
@@ -54,14 +53,6 @@ pub(crate) fn groups(groups: &[(u32, &[u32])]) -> BTreeMap<GroupId, Vec<NodeId>>
 pub(crate) fn node() -> NodeInfo {
     let mut node = unsharded();
     node.on_status(&status(&[(1, 2)]));
-    node
-}
-
-/// Like [`node`], with its group at this feature level.
-pub(crate) fn node_at(level: FeatureLevel) -> NodeInfo {
-    let (mut node, mut status) = (unsharded(), status(&[(1, 2)]));
-    status.groups.values_mut().for_each(|group| group.feature_level = level);
-    node.on_status(&status);
     node
 }
 
@@ -146,7 +137,7 @@ impl Server {
 
     /// Asks the shardmaster.
     pub(crate) fn administer(&mut self, call: Command) -> Reply {
-        self.master.apply(At { index: Index(1), time_ms: 0 }, call)
+        self.master.execute(call)
     }
 
     /// The node learns the newest configuration.
@@ -210,7 +201,7 @@ impl Server {
 
 pub(crate) fn request<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let mut out = BytesMut::new();
-    quorate_gateway::resp::client::encode_command(args, &mut out);
+    quorate_gateway::resp::encode_command(args, &mut out);
     out.to_vec()
 }
 
@@ -221,7 +212,7 @@ pub(crate) fn words_of(op: &Op) -> String {
             String::from_utf8_lossy(&call.args.join(&b' ')).into_owned()
         }
         Op::Once { op, .. } => words_of(op),
-        Op::Atomic { ops, .. } => {
+        Op::Atomic { ops, .. } | Op::Bundle { ops, .. } | Op::Chain { ops, .. } => {
             format!("({})", ops.iter().map(words_of).collect::<Vec<_>>().join("; "))
         }
     }

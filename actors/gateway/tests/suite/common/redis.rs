@@ -13,16 +13,13 @@ use std::{
 };
 
 use quorate_clerk::Outcome;
-use quorate_gateway::{Connection, NodeInfo, Submission, Work, resp::client::AnswerDecoder};
-use quorate_kvserver::{
-    Changes, Machine, Op, Value,
-    commands::{REDIS_8, StoreCommand},
-};
+use quorate_gateway::{AnswerDecoder, Connection, NodeInfo, Submission, Work};
+use quorate_kvserver::{Machine, Op, Value, commands::StoreCommand};
 use quorate_protocol::{FeatureLevel, log::Index};
-use quorate_rsm::{At, StateMachine};
+use quorate_rsm::{At, ReplicatedMachine, machine::Input};
 use quorate_test_support::{servers::Version, tools::installed};
 
-use super::{connection, deliver_users, node_at, request, sharded::Sharded};
+use super::{connection, deliver_users, node, request, sharded::Sharded};
 
 /// A Redis server that is killed on drop.
 pub(crate) struct Redis {
@@ -76,7 +73,7 @@ impl Redis {
             }
             std::thread::yield_now();
         };
-        let decoder = AnswerDecoder::new();
+        let decoder = AnswerDecoder::default();
         Redis { process, socket, decoder, listener: None, _dir: dir }
     }
 
@@ -105,7 +102,7 @@ impl Redis {
     pub(crate) fn listen(&mut self, pattern: &str) {
         let socket = UnixStream::connect(self._dir.path().join("redis.sock")).expect("it listens");
         socket.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket can wait");
-        self.listener = Some((socket, AnswerDecoder::new()));
+        self.listener = Some((socket, AnswerDecoder::default()));
         let subscribe = [request(&["psubscribe", pattern]), request(&["subscribe", LAST])];
         let (socket, _) = self.listener.as_mut().expect("it is there");
         socket.write_all(&subscribe.concat()).expect("redis takes it");
@@ -153,15 +150,15 @@ impl Ours {
         Ours::at(FeatureLevel::NEWEST)
     }
 
-    /// A store at the last feature level whose commands are those of Redis 7. Upgrades and old logs depend on that.
+    /// A store at the last feature level whose commands are those of Redis 7. Old logs depend on that.
     pub(crate) fn as_redis_7() -> Ours {
-        Ours::at(FeatureLevel(REDIS_8.0 - 1))
+        Ours::at(FeatureLevel(4))
     }
 
     fn at(level: FeatureLevel) -> Ours {
         let mut machine = Machine::whole();
         machine.on_feature_level(level);
-        let (at, node) = (At { index: Index(0), time_ms: 0 }, node_at(level));
+        let (at, node) = (At { index: Index(0), time_ms: 0 }, node());
         Ours { connection: connection(), node, machine, sharded: None, begun: Instant::now(), at }
     }
 
@@ -174,13 +171,12 @@ impl Ours {
 
     /// Starts recording events.
     pub(crate) fn listen(&mut self) {
-        self.machine.note_changes(true);
+        self.machine.on_input(Input::Listener(true), &mut Default::default());
     }
 
     /// Takes the client-visible events, each with its key.
     pub(crate) fn take_events(&mut self) -> Vec<(&'static str, Vec<u8>)> {
-        let changes = self.machine.take_changes().and_then(|changes| changes.downcast().ok());
-        let Some(changes): Option<Box<Changes>> = changes else { return vec![] };
+        let Some(changes) = self.machine.take_changes() else { return vec![] };
         let events = changes.events.into_iter().filter(|event| !event.name.is_empty());
         events.map(|event| (event.name, event.key.to_vec())).collect()
     }
@@ -205,7 +201,7 @@ impl Ours {
                 let command = op.clone().into();
                 let reply = match op.is_read() {
                     true => self.machine.read(self.at, &command).expect("the log has decided"),
-                    false => self.machine.apply(self.at, command),
+                    false => self.machine.execute_alone(self.at, command),
                 };
                 self.machine.take_garbage();
                 self.connection.complete(seq, Outcome::Done(reply));

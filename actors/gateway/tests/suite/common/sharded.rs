@@ -52,7 +52,8 @@ impl Sharded {
     /// Executes an operation at this log time.
     pub(crate) fn run(&mut self, at: At, op: Op) -> Outcome {
         self.groups.groups.iter_mut().for_each(|group| group.at = at);
-        let mut sends = self.tell(Inbound::Submit { ops: vec![(0, op)], reply: () });
+        let mut sends = self
+            .tell(Inbound::Submit { ops: vec![(0, quorate_clerk::Order::NONE, op)], reply: () });
         loop {
             match sends.pop().expect("the clerk goes on until it has an outcome") {
                 Outbound::Outcomes((), mut outcomes) => return outcomes.remove(0).1,

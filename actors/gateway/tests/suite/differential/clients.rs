@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_kvserver::Value;
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::{
@@ -212,7 +212,7 @@ fn atomic(generator: &Generator, database: u8, command: Words, rng: &mut ChaCha8
 
 /// Draws a blocking command. The other client's last step unblocks it, unless an earlier step does.
 fn blocking(generator: &Generator, rng: &mut ChaCha8Rng) -> Step {
-    let keys: Vec<&str> = KEYS.choose_multiple(rng, 2).map(|(key, _)| *key).collect();
+    let keys: Vec<&str> = KEYS.sample(rng, 2).map(|(key, _)| *key).collect();
     let on_keys = |line: &str| -> Words {
         let word = |word| match word {
             "A" => keys[0],

@@ -6,7 +6,7 @@ use quorate_kvserver::{
     Value,
     commands::{self, StoreCommand},
 };
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::{

@@ -1,9 +1,9 @@
 //! The words of random requests, drawn from the syntax in the command table.
 
 use bytes::BytesMut;
-use quorate_gateway::resp::client::encode_command;
+use quorate_gateway::resp::encode_command;
 use quorate_kvserver::commands::{StoreCommand, dump};
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 pub(crate) type Words = Vec<Vec<u8>>;

@@ -1,7 +1,5 @@
 //! Lets the operations that move much between groups take turns (LOANS-8).
 
-use quorate_protocol::FeatureLevel;
-
 use super::{Caller, Coordinator, Operation, Phase, Sharing, Turn};
 use crate::{KvError, OPERATION_BYTES_MAX, loans::messages::Needs};
 
@@ -34,7 +32,7 @@ impl Coordinator {
         let limits = (turn.store.small_bytes_max(), bytes_max as u64);
         let copied = operation.learn(needs, turn.table.group, limits);
         let copied = copied.filter(|it| *it <= bytes_max).ok_or(KvError::TooMuchToBorrow)?;
-        let is_counted = turn.store.level() >= FeatureLevel::REPLY_BUDGET;
+        let is_counted = turn.store.rules().bounds_replies();
         let bytes = match is_counted {
             true => copied,
             false if bytes_max == OPERATION_BYTES_MAX && !turn.store.is_on_disk() => return Ok(()),

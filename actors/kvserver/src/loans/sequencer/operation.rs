@@ -25,7 +25,7 @@ pub(super) struct Waiting {
     pub(super) uses: Vec<(Use, GroupId)>,
     /// Whether it has left a batch because a group was silent. That group is only slow if it is in a batch again.
     pub(super) is_patient: bool,
-    /// Whether its clerk would rather send its members alone than let it wait. Requires feature level 12.
+    /// Whether its clerk would rather send its members alone than let it wait.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_joint: bool,
     /// Those of its commands with a session. Requires feature level 13, and makes it joint.
@@ -52,8 +52,8 @@ pub(super) type Origin = (u64, usize);
 impl Waiting {
     pub(super) fn new(caller: Caller, op: Op, families: &Families, level: FeatureLevel) -> Waiting {
         let (mut uses, mut serials) = (vec![], vec![]);
-        let is_joint =
-            level >= FeatureLevel::JOINT_WRITES && Divided::of(&op).is_some_and(Divided::is_joint);
+        let is_joint = level.rules().refuses_waiting_joints()
+            && Divided::of(&op).is_some_and(Divided::is_joint);
         let op = match Divided::of(&op).filter(|divided| divided.epoch == families.epoch()) {
             Some(divided) => {
                 for (share, own) in divided.shares() {
@@ -66,7 +66,7 @@ impl Waiting {
                 let op = undivided(op, level);
                 op.calls()
                     .for_each(|call| Use::of(call, families, |it| uses.push((it, GroupId(0)))));
-                if let Op::Atomic { ops, .. } = &op {
+                if let Op::Atomic { ops, .. } | Op::Bundle { ops, .. } = &op {
                     serials.extend(ops.iter().filter_map(|op| Serial::of(op, families)));
                 }
                 op
@@ -117,7 +117,7 @@ impl Waiting {
         if own.is_none() {
             op = undivided(op, level);
         }
-        let Op::Atomic { ops, .. } = &mut op else {
+        let (Op::Atomic { ops, .. } | Op::Bundle { ops, .. }) = &mut op else {
             unreachable!("only a transaction has an anchor")
         };
         let commands = std::mem::take(ops);

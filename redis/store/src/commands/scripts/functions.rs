@@ -8,8 +8,6 @@ use std::{
 use bytes::{BufMut, Bytes};
 use quorate_lua::{Args, Failure, Image, Machine, Stop, Value as Lua, Values};
 
-use quorate_protocol::FeatureLevel;
-
 use super::{Job, Script, ScriptNames, cache::Cache, counted_keys, script_of};
 use crate::{
     Value,
@@ -484,8 +482,7 @@ fn call(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
     if !may_grow && !is_read {
         return Err(Value::error(errors::OUT_OF_MEMORY));
     }
-    let loaded =
-        (writer.store.level() >= FeatureLevel::LOW_COSTS).then(|| loaded(writer, &text)).flatten();
+    let loaded = (writer.store.rules().meters_scripts()).then(|| loaded(writer, &text)).flatten();
     let script = loaded.is_none().then(|| compiled(&text)).transpose()?;
     let (registry, mut image) =
         loaded.map(|(registry, image)| (registry, Some(image))).unwrap_or_default();

@@ -9,21 +9,19 @@ use std::{
 
 use bytes::Bytes;
 use quorate_lua::{Args, Host, Libraries, Machine, Stop, Thrown, Value as Lua, Values};
-use quorate_protocol::{
-    FeatureLevel,
-    planted_bugs::{Bug, is_planted},
-};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use super::{Registry, former_rights::keys_used, name_of, replies, subscribers};
+use super::{Registry, name_of, replies, subscribers};
 use crate::{
     ANSWER_BYTES_MAX, Database, Publication, RedisCall, Value,
     attachment::Subscribers,
     commands::{self, Keys, command::Run, context::Writer, errors},
+    legacy::script_rights::keys_used,
     number::mix,
     users::{CommandTraits, Denied, User},
 };
 
-/// The Redis version that scripts see, as text and as a number: below [`commands::REDIS_8`], and from then on.
+/// The Redis version that scripts see, as text and as a number: before the rules of Redis 8, and with them.
 const VERSIONS: [(&str, u32); 2] = [("7.0.15", 0x07_00_0f), ("8.8.0", 0x08_08_00)];
 
 /// About the speed of a script, for `os.clock`.
@@ -279,7 +277,7 @@ impl<'a, 'w> Redis<'a, 'w> {
     fn may_run(&self, args: &[Bytes]) -> Result<bool, Value> {
         let name = String::from_utf8_lossy(&args[0]).to_lowercase();
         let is_known = |it: &&commands::StoreCommand| {
-            it.level < FeatureLevel::DOCUMENTS || it.is_known_at(self.writer.store.level())
+            !it.level.rules().has_documents() || it.is_known_at(self.writer.store.level())
         };
         let command = own_command(&args[0]).filter(is_known).map(|command| command.part(args));
         let traits = command.map_or_else(|| elsewhere(&name), |command| Some(command.traits()));
@@ -349,7 +347,7 @@ impl<'a, 'w> Redis<'a, 'w> {
     /// Executes a command that accesses no key.
     fn run_by_itself(&mut self, args: &[Bytes]) -> Value {
         let name = String::from_utf8_lossy(&args[0]).to_lowercase();
-        let has_connections = self.writer.store.level() >= FeatureLevel::CONNECTIONS;
+        let has_connections = self.writer.store.rules().knows_connections();
         let (flags, group) = match &*name {
             "pubsub" if has_connections => ("pubsub", "pubsub"),
             "publish" | "spublish" => ("pubsub fast", "pubsub"),

@@ -5,7 +5,6 @@
 //! an error keeps its earlier writes, as in Redis. A script that exceeds its limits is rolled back.
 
 mod cache;
-mod former_rights;
 pub(super) mod functions;
 mod host;
 pub mod portability;
@@ -21,7 +20,6 @@ use std::{
 
 use bytes::Bytes;
 use quorate_lua::{Failure, Image, Libraries, Limits, Machine, Thrown, Value as Lua, Values};
-use quorate_protocol::FeatureLevel;
 use sha1::{Digest, Sha1};
 
 pub use self::cache::Script;
@@ -58,11 +56,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     script("evalsha", |_, _| Err(Value::error(errors::NO_SCRIPT)))
         .uses(&["RW access update"])
         .flags("noscript")
-        .level(FeatureLevel::LOW_COSTS.0),
+        .level(7),
     script("evalsha_ro", |_, _| Err(Value::error(errors::NO_SCRIPT)))
         .uses(&["RO access"])
         .flags("noscript")
-        .level(FeatureLevel::LOW_COSTS.0),
+        .level(7),
 ];
 
 const fn script(name: &'static str, run: WriteFn) -> StoreCommand {
@@ -180,7 +178,7 @@ fn eval(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
         return Err(Value::error(errors::OUT_OF_MEMORY));
     }
     let job = Job { only_reads: only_reads || header.only_reads, may_grow, ..Job::default() };
-    let prepared = (writer.store.level() >= FeatureLevel::LOW_COSTS).then(|| script.prepared());
+    let prepared = (writer.store.rules().meters_scripts()).then(|| script.prepared());
     job.run(writer, |machine, rules| {
         let filled = machine.fill(0, keys).and_then(|()| machine.fill(1, values));
         let result = filled.map_err(Failure::from).and_then(|()| match &prepared {
@@ -211,7 +209,7 @@ impl Job<'_> {
         work: impl FnOnce(&mut Machine<'_>, ReplyRules<'_>) -> Result<Value, Failure>,
     ) -> Answer {
         let Job { only_reads, may_grow, registry, is_loading, mut image } = self;
-        let is_metered = writer.store.level() >= FeatureLevel::LOW_COSTS && !is_loading;
+        let is_metered = writer.store.rules().meters_scripts() && !is_loading;
         let [_, steps, memory] = writer.store.users().settings.numbers;
         let limits =
             if is_metered { Limits { steps, memory: memory as usize } } else { SCRIPT_LIMITS };
@@ -220,7 +218,7 @@ impl Job<'_> {
         let has_resp3 = Cell::new(false);
         let (may_register, is_redis_8) = (registry.is_some(), writer.is_redis_8());
         // A replica may keep the image of a function library from any earlier level.
-        let has_os = !may_register && writer.store.level() >= FeatureLevel::CONNECTIONS;
+        let has_os = !may_register && writer.store.rules().scripts_have_os();
         let libraries = LIBRARIES.with_borrow_mut(|all| {
             let known =
                 &mut all[usize::from(may_register)][usize::from(is_redis_8) + usize::from(has_os)];

@@ -74,7 +74,7 @@ impl Stream {
         }
     }
 
-    /// Builds the group's index if its last `added` pending entries have made them many. Requires feature level 7.
+    /// Builds the group's index if its last `added` pending entries have made them many.
     pub(crate) fn index_if_grown(&mut self, group: &[u8], added: usize) {
         if (1..=added).contains(&self.pending_count(group, None).saturating_sub(UNINDEXED_MAX)) {
             self.index(group);
@@ -153,7 +153,7 @@ impl Stream {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::{super::Head, *};

@@ -33,7 +33,7 @@ fn make_room(scopes: &mut Scopes<Reply>, caller: Caller, own_bytes: usize, budge
 }
 
 /// Makes room for a new reply.
-pub(super) fn bound(
+pub(crate) fn bound(
     scopes: &mut Scopes<Reply>,
     caller: Caller,
     reply: &Reply,

@@ -1,5 +1,4 @@
-//! The previous version's key access rules for scripts. Below feature level 2, old and new nodes
-//! must make the same ACL decisions.
+//! Which keys the commands of a script needed rights for, below feature level 2.
 
 use bytes::Bytes;
 
@@ -40,7 +39,7 @@ const BOTH: [&str; 27] = [
 ];
 
 /// The keys of a request, and how it uses each.
-pub(super) fn keys_used<'a>(
+pub(crate) fn keys_used<'a>(
     command: CommandTraits<'_>,
     keys: Option<Keys>,
     args: &'a [Bytes],

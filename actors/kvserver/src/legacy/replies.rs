@@ -2,11 +2,10 @@
 //! translates it.
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
 
-use super::level_0::{Condition, conditions};
+use super::operations::{Condition, conditions};
 use crate::{
-    ANSWER_BYTES_MAX, KvError, Op, RedisCall, Reply, Value, Version, Versioned, chain,
+    ANSWER_BYTES_MAX, KvError, Op, RedisCall, Reply, Value, Version, Versioned,
     commands::{self, errors},
     loans::Divided,
 };
@@ -60,14 +59,14 @@ pub(crate) fn reply(call: &RedisCall, answer: Value, (before, now): (Version, Ve
     }
 }
 
-/// Converts a reply in any encoding to the current form.
+/// Converts a reply in any encoding to the current form. A session may have kept one of level 0.
 pub fn translated(op: &Op, reply: Reply) -> Reply {
     match (op, reply) {
         (Op::Redis(call), reply) => answer(call, reply),
         (Op::Once { op, .. }, reply) => translated(op, reply),
-        // A chain has no old replies, and its replies do not pair with its operations.
-        (_, reply) if chain::commands_of(op, FeatureLevel::NEWEST).is_some() => reply,
-        (Op::Atomic { ops, .. }, Reply::Each(replies)) if Divided::of(op).is_none() => {
+        (Op::Atomic { ops, .. } | Op::Bundle { ops, .. }, Reply::Each(replies))
+            if Divided::of(op).is_none() =>
+        {
             let each = ops.iter().zip(replies).map(|(op, reply)| translated(op, reply));
             Reply::Each(each.collect())
         }

@@ -1,4 +1,4 @@
-//! Replaces a small file durably, and in one step.
+//! Replaces a small file outside a data directory, such as a configuration or a key, durably and in one step.
 
 use std::{
     fs::{self, File, Permissions},

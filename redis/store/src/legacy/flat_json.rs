@@ -1,15 +1,15 @@
 //! A long document at feature level 10: its compact text in pieces. The first write at a higher level makes it a tree.
 
-use super::Items;
+use crate::store::Items;
 
 const PIECE_BYTES: usize = 4096;
 
-pub(super) fn store(text: &[u8], pieces: &mut Items) {
+pub(crate) fn store(text: &[u8], pieces: &mut Items) {
     text.chunks(PIECE_BYTES).for_each(|piece| pieces.push(&[piece]));
 }
 
 /// Replaces the pieces that differ from a new text.
-pub(super) fn with_text(mut pieces: Items, mut text: &[u8]) -> Items {
+pub(crate) fn with_text(mut pieces: Items, mut text: &[u8]) -> Items {
     let (mut first, mut end) = (0, pieces.len());
     // One piece at least is replaced, and it stays long enough. Else many small edits would leave many small pieces.
     let mut keeps = |at: usize, strip: for<'a> fn(&'a [u8], &[u8]) -> Option<&'a [u8]>| {
@@ -29,7 +29,7 @@ pub(super) fn with_text(mut pieces: Items, mut text: &[u8]) -> Items {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;

@@ -1,16 +1,15 @@
-//! A node that serves Redis clients without sockets or threads. Only the simulator uses it, and it may change in any version.
+//! A node that serves Redis clients without sockets or threads. The simulator runs it.
 
 use std::{rc::Rc, sync::Arc};
 
 use quorate_archiver::Message as ToArchiver;
 use quorate_clerk::Clerk;
 use quorate_gateway::{
-    Counts, Gateway, MembershipOutcome, Message as ToGateway, Totals,
-    internal::{Pipe, connect, gateway},
+    Counts, Gateway, MembershipOutcome, Message as ToGateway, Pipe, Totals, connect, gateway,
 };
 use quorate_persistence::ColdTier;
 use quorate_protocol::{Name, NodeId, Role};
-use quorate_runtime::{Mailbox, PendingActor, Sender, internal::command_time};
+use quorate_runtime::{Mailbox, PendingActor, Sender};
 use quorate_shardmaster::Site;
 use tokio::task::AbortHandle;
 
@@ -62,7 +61,7 @@ impl Frontend {
     }
 }
 
-/// Like [`crate::hosting::spawn_followed`], and also starts a clerk and a gateway with these settings.
+/// Like [`crate::hosting::spawn`], and also starts a clerk and a gateway with these settings.
 ///
 /// # Errors
 /// A file of the directory is unreadable, or a replica cannot start.
@@ -111,7 +110,7 @@ pub fn spawn(
     let hosted = spawn_in_node(services, config, list, state)?;
 
     let report = watchdog::report(node.clone(), report_busy(transport.clone(), members.clone()));
-    let report = command_time(&node).get().map(|_| actix_rt::spawn(report).abort_handle());
+    let report = node.command_time().get().map(|_| actix_rt::spawn(report).abort_handle());
     let path = CommandPath {
         settings,
         name,
