@@ -55,6 +55,17 @@ impl Candidate {
         out.set_timer(Timer::Heartbeat, again, again);
     }
 
+    /// Like any vote, its own counts only once it is durable, so it sends that to itself as a message.
+    pub(crate) fn vote_for_itself(&self, shared: &Shared, out: &mut Out<Peer>) {
+        let (term, fenced) = (self.term, Fenced::default());
+        out.send(to(shared.me(), Message::Vote { term, pre_vote: false, granted: true, fenced }));
+    }
+
+    /// Whether its term may not be durable yet.
+    pub(crate) fn awaits_own_vote(&self, shared: &Shared) -> bool {
+        !self.votes.contains_key(&shared.me())
+    }
+
     /// Whether no other node has replied.
     pub(crate) fn is_unanswered(&self, shared: &Shared) -> bool {
         self.votes.keys().all(|node| *node == shared.me())
@@ -171,8 +182,7 @@ impl Peer {
         }
     }
 
-    /// Starts an election. Like any vote, the candidate's own counts only once it is durable, so
-    /// the candidate sends it to itself as a message.
+    /// Starts an election.
     pub(crate) fn campaign(&mut self, transfer: bool, out: &mut Out<Self>) {
         let me = self.shared.me();
         if !self.shared.may_campaign() {
@@ -181,9 +191,8 @@ impl Peer {
         let term = self.shared.term.next();
         self.shared.enter(term, Some(me), out);
         let (votes, fenced) = (BTreeMap::new(), Fenced::default());
-        let own = Message::Vote { term, pre_vote: false, granted: true, fenced: fenced.clone() };
         let candidate = Candidate { term, pre_vote: false, transfer, votes, fenced };
-        out.send(to(me, own));
+        candidate.vote_for_itself(&self.shared, out);
         candidate.solicit(&self.shared, out);
         self.role = Role::Candidate(candidate);
         self.arm_election(out);

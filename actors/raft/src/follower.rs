@@ -175,6 +175,11 @@ impl Peer {
                 follower.has_leader_contact = false;
                 out.set_timer(Timer::Election, std::time::Duration::ZERO, at_most - at_least);
             }
+            // A peer whose disk is full or stuck cannot win. Each further term would only end the others' campaigns.
+            Role::Candidate(candidate) if candidate.awaits_own_vote(&self.shared) => {
+                candidate.vote_for_itself(&self.shared, out);
+                self.arm_election(out);
+            }
             Role::Follower(_) | Role::Candidate(_) => self.pre_campaign(out),
         }
     }
