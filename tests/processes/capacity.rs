@@ -161,3 +161,31 @@ fn large_entry_reaches_many_blocked_consumer_groups_within_the_memory() {
     });
     assert_within_memory(&cluster);
 }
+
+/// Each of the fields would copy the value twice.
+#[test]
+fn index_that_would_take_gigabytes_refuses_searches_until_its_document_is_deleted() {
+    let mut cluster = small(Cluster::of(Engine::Raft, 1));
+    let mut create = redis::cmd("FT.CREATE");
+    create.arg(&["index", "SCHEMA"]);
+    (0..1000).for_each(|n| _ = create.arg(&["text", "AS", &format!("f{n}"), "TAG", "SORTABLE"]));
+    create.exec(&mut cluster.connect(0)).unwrap();
+    ask::<()>(&cluster, 0, &["HSET", "small", "text", "x"]);
+    let count = |cluster: &Cluster| {
+        let mut connection = cluster.connect(0);
+        connection.set_read_timeout(None).unwrap();
+        let search = redis::cmd("FT.SEARCH").arg(&["index", "*", "LIMIT", "0", "0"]).clone();
+        search.query::<(u64,)>(&mut connection).map_err(|it| it.code().map(String::from))
+    };
+    let mut connection = cluster.connect(0);
+    connection.set_read_timeout(None).unwrap();
+    // Indexing may outlast the write's deadline.
+    _ = redis::Cmd::hset("huge", "text", "x".repeat(3 << 20)).exec(&mut connection);
+    let is_refused = |cluster: &Cluster| (count(cluster) == Err(Some("OOM".into()))).then_some(());
+    wait_until("a refusal", || is_refused(&cluster));
+    restart(&mut cluster);
+    wait_until("a refusal", || is_refused(&cluster));
+    assert_within_memory(&cluster);
+    ask::<()>(&cluster, 0, &["DEL", "huge"]);
+    assert_eq!(count(&cluster), Ok((1,)));
+}

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use quorate_protocol::NodeId;
 use quorate_redis::Capacity;
-use quorate_rsm::machine::NodeCapacity;
 use serde::{Deserialize, Serialize};
 
 use crate::shards::Command;
@@ -13,10 +12,22 @@ use crate::shards::Command;
 const CHANGE_PART: u64 = 16;
 const CHANGE_BYTES_MIN: u64 = 1 << 20;
 
+/// What a node announces of its memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Memory {
+    /// The data that fits beside its indexes and its other replicas. Replicas differ in the size of their indexes, so only they can
+    /// count those.
+    pub bytes: u64,
+    /// The data and the indexes that fit together.
+    pub with_indexes: u64,
+    /// The replicas that share the memory, with this one.
+    pub groups: u64,
+}
+
 /// What the nodes have announced. A node that keeps its values on disk has no figure. Requires feature level 14.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Capacities {
-    nodes: BTreeMap<NodeId, NodeCapacity>,
+    nodes: BTreeMap<NodeId, Memory>,
     /// The size of the group's data at the last announcement. Any member's will do, so a dead one holds nobody up.
     data_bytes: u64,
 }
@@ -25,23 +36,27 @@ impl Capacities {
     pub(crate) fn of_group(&self) -> Option<Capacity> {
         let bytes = self.nodes.values().map(|it| it.bytes).min()?;
         let groups = self.nodes.values().map(|it| it.groups).max()?;
-        Some(Capacity { bytes, groups, data_bytes: self.data_bytes })
+        let with_indexes = self.nodes.values().map(|it| it.with_indexes).min()?;
+        Some(Capacity { bytes, with_indexes, groups, data_bytes: self.data_bytes })
     }
 
     /// Returns a member's announcement, if one is due. With `is_needed`, it repeats its figure.
     pub(crate) fn announcement(
         &self,
-        (node, capacity): (NodeId, Option<NodeCapacity>),
+        (node, capacity): (NodeId, Option<Memory>),
         is_needed: bool,
         members: &dyn Fn() -> Vec<NodeId>,
     ) -> Option<Command> {
         let known = self.nodes.get(&node).copied();
         let is_known = match known.zip(capacity) {
             Some((known, now)) => {
-                let change_max = CHANGE_BYTES_MIN.max(known.bytes / CHANGE_PART);
+                let is_near = |known: u64, now| {
+                    known.abs_diff(now) <= CHANGE_BYTES_MIN.max(known / CHANGE_PART)
+                };
                 !is_needed
                     && known.groups == now.groups
-                    && known.bytes.abs_diff(now.bytes) <= change_max
+                    && is_near(known.bytes, now.bytes)
+                    && is_near(known.with_indexes, now.with_indexes)
             }
             None => known == capacity,
         };
@@ -61,7 +76,7 @@ impl Capacities {
     /// Records an announcement. A member that is forgotten by mistake announces itself again.
     pub(crate) fn record(
         &mut self,
-        (node, capacity): (NodeId, Option<NodeCapacity>),
+        (node, capacity): (NodeId, Option<Memory>),
         gone: &[NodeId],
         data_bytes: u64,
     ) {
@@ -75,11 +90,15 @@ impl Capacities {
 mod tests {
     use super::*;
 
+    fn alone(bytes: u64) -> Memory {
+        Memory { bytes, with_indexes: bytes, groups: 1 }
+    }
+
     /// Lets these members announce their MiB until all is said. Returns the number of announcements, and the capacity in MiB.
     fn settle(all: &mut Capacities, nodes: &[(u32, Option<u64>)]) -> (usize, Option<u64>) {
         let (members, mut count) = (|| nodes.iter().map(|(node, _)| NodeId(*node)).collect(), 0);
         for (node, mib) in nodes.repeat(3) {
-            let own = (NodeId(node), mib.map(|mib| NodeCapacity { bytes: mib << 20, groups: 1 }));
+            let own = (NodeId(node), mib.map(|mib| alone(mib << 20)));
             if let Some(Command::Capacity { gone, .. }) = all.announcement(own, false, &members) {
                 all.record(own, &gone, 0);
                 count += 1;
@@ -101,7 +120,7 @@ mod tests {
         ] {
             assert_eq!(settle(all, nodes), wanted, "{nodes:?}");
         }
-        let left = (NodeId(2), Some(NodeCapacity { bytes: 1, groups: 1 }));
+        let left = (NodeId(2), Some(alone(1)));
         assert!(all.announcement(left, false, &|| vec![NodeId(1)]).is_none());
     }
 }

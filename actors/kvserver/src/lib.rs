@@ -101,6 +101,7 @@ pub use crate::{
     waiters::Notice,
 };
 pub use actor::KvServer;
+pub use capacity::Memory;
 pub use legacy::replies::translated;
 pub use limits::{KEPT_ANSWER_BYTES_MAX, LISTED_KEYS_MAX};
 pub use loans::{Envelope, LoanMessage, Peer, RelayConfig};

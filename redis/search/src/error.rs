@@ -41,6 +41,10 @@ pub enum Error {
     Unsupported(String),
     #[error("{0} exceeds maximum of {1}")]
     Limit(&'static str, usize),
+    #[error(
+        "OOM the index does not fit into the memory of the nodes; drop an index, delete documents, or give the nodes more memory"
+    )]
+    Memory,
 }
 
 /// A client's word for a message: short, and on one line.

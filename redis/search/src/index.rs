@@ -15,7 +15,7 @@ use quorate_json::Work;
 use roaring::RoaringBitmap;
 
 use crate::{
-    Document, Schema,
+    Document, Error, Schema,
     cell::Cell,
     columns::{Numbers, Terms, at},
     document::{self, Misfit, Values, sort_text},
@@ -80,6 +80,33 @@ fn name_of(slot: u16, key: &[u8]) -> Vec<u8> {
     [&slot.to_be_bytes(), key].concat()
 }
 
+fn passes_filter(schema: &Schema, key: &[u8], document: &dyn Document, work: &Work) -> bool {
+    let value = |name: &Bytes| match schema.field(name) {
+        _ if name == "__key" => Some(Cell::of_text(key)),
+        Some((_, field)) => document::cell(&field.place, document, false, work),
+        None => document::cell(&Place::new(name, schema.is_json).ok()?, document, false, work),
+    };
+    schema
+        .filter
+        .as_ref()
+        .is_none_or(|(_, filter)| filter.evaluate(&value).is_ok_and(|it| it.is_true()))
+}
+
+/// The values of a document's fields. `None` if the filter leaves it out.
+type Fields<'a> = Option<Result<Vec<Option<Values<'a>>>, Misfit>>;
+
+/// Returns a document's score and values.
+fn read<'a>(schema: &Schema, key: &[u8], document: &'a dyn Document) -> (Option<f64>, Fields<'a>) {
+    let work = &Work::default();
+    let score = schema
+        .score_field
+        .as_ref()
+        .and_then(|it| document::cell(it, document, false, work)?.number());
+    let values = || schema.fields.iter().map(|it| document::values(it, document, work)).collect();
+    let values = passes_filter(schema, key, document, work).then(values);
+    (score, if work.is_spent() { Some(Err(Misfit)) } else { values })
+}
+
 impl Column {
     fn new(field: &Field, schema: &Schema) -> Column {
         let is_stemmed = matches!(field.kind, Kind::Text(_)) && !field.has("NOSTEM");
@@ -92,12 +119,13 @@ impl Column {
         }
     }
 
-    /// Returns the memory that the values take.
+    /// Returns the memory that the values take beside the dictionary. It gives up once they and their new terms exceed `room`.
     fn add(
         &mut self,
         id: u32,
         (field, schema): (&Field, &Schema),
         values: Option<Values<'_>>,
+        room: u64,
     ) -> u64 {
         let texts = match (values, &mut self.vectors) {
             (None, _) => {
@@ -117,29 +145,34 @@ impl Column {
             *at(&mut self.sort_texts, id) = Some(sort_text(field, first));
             bytes += 2 * PLACE_BYTES + first.len() as u64;
         }
-        let mut add = |term: Option<&[u8]>| bytes += self.terms.add(id, term);
+        let bytes_max = room.saturating_add(self.terms.bytes);
+        let mut add = |term: Option<&[u8]>| {
+            bytes += self.terms.add(id, term);
+            bytes + self.terms.bytes <= bytes_max
+        };
         for (number, text) in texts.iter().enumerate().filter(|_| !field.has("NOINDEX")) {
-            match field.kind {
+            let fits = match field.kind {
                 Kind::Tag(separator) => {
                     let tags = text.split(|it| Some(*it) == separator);
                     let tags =
                         tags.map(|it| if separator.is_some() { it.trim_ascii() } else { it });
-                    for tag in tags.filter(|it| takes_empty || !it.is_empty()) {
-                        if field.has("CASESENSITIVE") {
-                            add(Some(tag))
-                        } else {
-                            add(Some(&folded(tag)))
+                    tags.filter(|it| takes_empty || !it.is_empty()).all(|tag| {
+                        match field.has("CASESENSITIVE") {
+                            true => add(Some(tag)),
+                            false => add(Some(&folded(tag))),
                         }
-                    }
+                    })
                 }
                 Kind::Text(_) => {
-                    (number > 0).then(|| add(None));
-                    (takes_empty && text.is_empty()).then(|| add(Some(&[])));
-                    words(text)
-                        .filter(|it| !schema.stopwords.contains(it))
-                        .for_each(|it| add(Some(&it)));
+                    let mut words = words(text).filter(|it| !schema.stopwords.contains(it));
+                    (number == 0 || add(None))
+                        && (!takes_empty || !text.is_empty() || add(Some(&[])))
+                        && words.all(|it| add(Some(&it)))
                 }
-                _ => {}
+                _ => true,
+            };
+            if !fits {
+                break;
             }
         }
         bytes
@@ -180,62 +213,53 @@ impl Index {
         &self.schema
     }
 
-    /// An estimate of its memory.
+    /// An estimate of its memory. Without replaced versions, it depends only on the documents, and not on their history.
     pub fn bytes(&self) -> u64 {
         self.bytes + self.columns.iter().map(|it| it.terms.bytes).sum::<u64>()
     }
 
-    fn passes_filter(&self, key: &[u8], document: &dyn Document, work: &Work) -> bool {
-        let value = |name: &Bytes| match self.schema.field(name) {
-            _ if name == "__key" => Some(Cell::of_text(key)),
-            Some((_, field)) => document::cell(&field.place, document, false, work),
-            None => {
-                document::cell(&Place::new(name, self.schema.is_json).ok()?, document, false, work)
-            }
-        };
-        self.schema
-            .filter
-            .as_ref()
-            .is_none_or(|(_, filter)| filter.evaluate(&value).is_ok_and(|it| it.is_true()))
+    /// Whether searches would find a document, if the index had room for it.
+    pub fn takes(&self, key: &[u8], document: &dyn Document) -> bool {
+        matches!(read(&self.schema, key, document), (_, Some(Ok(_))))
     }
 
     /// Adds a key that it lacks. The caller gives the `deadlines` their meaning.
+    ///
+    /// # Errors
+    /// [`Index::bytes`] would exceed `bytes_max`. The key is left out, and has not taken much more than that meanwhile.
     pub fn add(
         &mut self,
         (slot, key): (u16, &[u8]),
         document: &dyn Document,
         deadlines: impl Iterator<Item = u64>,
-        now: u64,
-    ) {
+        (now, bytes_max): (u64, u64),
+    ) -> Result<(), Error> {
         let (schema, name) = (self.schema.clone(), Arc::<[u8]>::from(name_of(slot, key)));
         let id = self.free.pop().unwrap_or(self.versions.len() as u32);
         let mut bytes =
             DOCUMENT_BYTES + key.len() as u64 + PLACE_BYTES * schema.fields.len() as u64;
-        let work = &Work::default();
-        let score = schema
-            .score_field
-            .as_ref()
-            .and_then(|it| document::cell(it, document, false, work)?.number());
-        let values = || {
-            schema
-                .fields
-                .iter()
-                .map(|it| document::values(it, document, work))
-                .collect::<Result<Vec<_>, _>>()
-        };
+        let mut total = self.bytes() + bytes;
+        let (score, values) = read(&schema, key, document);
         // A key that is left out gets an id too, since it may pass once one of its fields has expired.
-        let values = self.passes_filter(key, document, work).then(values);
-        match if work.is_spent() { Some(Err(Misfit)) } else { values } {
+        match values {
             Some(Ok(values)) => {
                 for ((column, field), values) in
                     self.columns.iter_mut().zip(&schema.fields).zip(values)
                 {
-                    bytes += column.add(id, (field, &schema), values);
+                    let Some(room) = bytes_max.checked_sub(total) else { break };
+                    let dictionary = column.terms.bytes;
+                    let added = column.add(id, (field, &schema), values, room);
+                    bytes += added;
+                    total += added + column.terms.bytes - dictionary;
                 }
                 self.all.insert(id);
             }
             Some(Err(Misfit)) => _ = self.misfits.insert(id),
             None => {}
+        }
+        if total > bytes_max {
+            self.release(id);
+            return Err(Error::Memory);
         }
         let score = score.filter(|it| it.is_finite()).unwrap_or(schema.score);
         *at(&mut self.versions, id) = Version { name: name.clone(), score, bytes };
@@ -246,6 +270,7 @@ impl Index {
         self.ids.insert(name, id);
         self.bytes += bytes;
         self.note(now, id, false);
+        Ok(())
     }
 
     /// Removes a key, if it has it.
@@ -261,21 +286,34 @@ impl Index {
 
     fn note(&mut self, now: u64, id: u32, has_gone: bool) {
         self.recent.push_back((now, id, has_gone));
-        while (self.recent.len() > 2 * RECENT_MAX || self.replaced_bytes > RECENT_BYTES_MAX)
-            && let Some((moment, id, has_gone)) = self.recent.pop_front()
-        {
-            self.known_since = self.known_since.max(moment);
-            if has_gone {
-                let Version { bytes, .. } = std::mem::take(&mut self.versions[id as usize]);
-                (self.bytes, self.replaced_bytes) =
-                    (self.bytes - bytes, self.replaced_bytes - bytes);
-                self.columns.iter_mut().for_each(|column| column.remove(id));
-                [&mut self.all, &mut self.replaced, &mut self.misfits]
-                    .into_iter()
-                    .for_each(|it| _ = it.remove(id));
-                self.free.push(id);
-            }
+        while self.recent.len() > 2 * RECENT_MAX || self.replaced_bytes > RECENT_BYTES_MAX {
+            self.forget_oldest_change();
         }
+    }
+
+    /// Frees the replaced versions. Searches that began earlier have to begin again.
+    pub fn forget_replaced(&mut self) {
+        while !self.replaced.is_empty() {
+            self.forget_oldest_change();
+        }
+    }
+
+    fn forget_oldest_change(&mut self) {
+        let (moment, id, has_gone) = self.recent.pop_front().expect("a replaced version is recent");
+        self.known_since = self.known_since.max(moment);
+        if has_gone {
+            let Version { bytes, .. } = std::mem::take(&mut self.versions[id as usize]);
+            (self.bytes, self.replaced_bytes) = (self.bytes - bytes, self.replaced_bytes - bytes);
+            self.release(id);
+        }
+    }
+
+    fn release(&mut self, id: u32) {
+        self.columns.iter_mut().for_each(|column| column.remove(id));
+        [&mut self.all, &mut self.replaced, &mut self.misfits]
+            .into_iter()
+            .for_each(|it| _ = it.remove(id));
+        self.free.push(id);
     }
 
     /// The versions that have come or gone after a moment, if all are known.

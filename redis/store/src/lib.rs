@@ -39,6 +39,9 @@
 //!     `random_queries_equal_a_plain_scan`.
 //! STORE-10. In a group with a capacity, a command that would take the data far beyond it has no effect, and gives up before it
 //!     has taken that memory. Held by `commands_that_multiply_their_input_stay_within_the_capacity`.
+//! STORE-11. In a group with a capacity, the indexes stay within the room that the data leaves. A search in the log is refused
+//!     exactly if its index alone exceeds that, however far its replica had built any. Held by
+//!     `replicas_refuse_the_same_searches_however_far_they_have_built_their_indexes`.
 
 mod attachment;
 mod call;

@@ -73,7 +73,8 @@ impl Store {
             let is_unchanged;
             (stamp, is_unchanged) =
                 self.stamp((schema, &request), since.filter(|_| request.reads_documents()));
-            let is_unchanged = is_unchanged || since.is_some() && is_planted(Bug::SearchReadOnce);
+            let is_unchanged = is_unchanged.map_err(refusal)?
+                || since.is_some() && is_planted(Bug::SearchReadOnce);
             is_valid &= is_unchanged || !request.reads_documents();
             let needs_statistics = statistics.is_none() && request.needs_statistics();
             match is_valid || needs_statistics || !request.reads_documents() {

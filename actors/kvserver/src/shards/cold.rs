@@ -168,10 +168,10 @@ impl ColdValues<Command, Reply> for Machine {
             .filter(|it| *it < OPERATION_BYTES_MAX as u64);
         let storage = sharing.storage.news((node, is_on_disk, limit), members);
         let capacity = || {
-            // Replicas differ in the size of their indexes, so only the announcement can count those.
-            let beside_indexes = |whole: NodeCapacity| NodeCapacity {
-                bytes: whole.bytes.saturating_sub(self.store.index_bytes()),
-                ..whole
+            let beside_indexes = |NodeCapacity { bytes, groups }| crate::Memory {
+                bytes: bytes.saturating_sub(self.store.index_bytes()),
+                with_indexes: bytes,
+                groups,
             };
             let own = (node, capacity.map(beside_indexes));
             sharing.capacities.announcement(own, self.store.needs_new_capacity(), members)

@@ -77,7 +77,7 @@ pub enum Command {
     /// For a backup: the current state, unaffected by later entries. Answer: [`Reply::Captured`].
     #[display("capture")]
     Capture,
-    /// From a kvserver: a message about lent keys. Requires [`Op::LOANS`].
+    /// From a kvserver: a message about lent keys.
     #[display("{message} from {}", from.group)]
     Loan {
         /// The group that has sent it.
@@ -88,8 +88,8 @@ pub enum Command {
     /// From a kvserver: asks for the loan messages without an answer. Returns [`Reply::Unsettled`].
     #[display("unsettled")]
     Unsettled,
-    /// For a backup: take a consistent snapshot of all groups, under this id. Requires
-    /// [`Op::LOANS`]. Returns [`Reply::Count`] 1, or 0 if not all groups have that level.
+    /// For a backup: take a consistent snapshot of all groups, under this id. Returns [`Reply::Count`] 1, or 0 if the
+    /// group has yet to hear that all others lend keys.
     #[display("cut {_0}")]
     Cut(u64),
     /// For a backup: this group's part of a consistent snapshot. Returns [`Reply::Captured`], or
@@ -161,7 +161,7 @@ pub enum Command {
         /// The node.
         node: quorate_protocol::NodeId,
         /// `None` if the node's memory sets no bound.
-        capacity: Option<quorate_rsm::machine::NodeCapacity>,
+        capacity: Option<crate::Memory>,
         /// Nodes that have left the group.
         gone: Vec<quorate_protocol::NodeId>,
     },

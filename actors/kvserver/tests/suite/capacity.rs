@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_kvserver::{Command, KvError, Machine, Op, RedisCall, Reply, Value, chain};
 use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_redis::Capacity;
-use quorate_rsm::{ReplicatedMachine, machine::NodeCapacity};
+use quorate_rsm::ReplicatedMachine;
 
 use crate::loans::{OWNERS, Store, atomic, checkpoint, op};
 
@@ -20,7 +20,7 @@ fn groups(bytes: u64) -> Store {
     for group in OWNERS {
         let announcement = Command::Capacity {
             node: NodeId(1),
-            capacity: Some(NodeCapacity { bytes, groups: 1 }),
+            capacity: Some(quorate_kvserver::Memory { bytes, with_indexes: bytes, groups: 1 }),
             gone: vec![],
         };
         store.groups.apply(group, (9, 1, 0), announcement);
@@ -156,7 +156,7 @@ fn group_takes_only_its_part_of_a_nodes_room_until_it_hears_anew() {
     let mut sizes = vec![];
     for _ in 0..3 {
         let data_bytes = store.data_bytes();
-        store.set_capacity(Some(Capacity { bytes: CAPACITY, groups: 4, data_bytes }));
+        store.set_capacity(Some(Capacity { groups: 4, data_bytes, ..Capacity::alone(CAPACITY) }));
         assert!(!store.needs_new_capacity());
         while !is_error(
             &store.apply(&op(&format!("setrange {} {} x", store.len(), 17 * MIB))),

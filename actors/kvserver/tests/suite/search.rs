@@ -7,6 +7,7 @@ use quorate_kvserver::{
     Database, HASH_SLOT_COUNT, Probing, Progress, RedisCall, Store, Value, commands,
 };
 use quorate_protocol::{FeatureLevel, log::Index};
+use quorate_redis::Capacity;
 use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -402,6 +403,111 @@ fn new_index_is_built_in_short_steps_beside_writes() {
     assert!(steps > 50 && !scene.store.awaits_index(&search), "{steps}");
     assert_eq!(scene.run("FT.SEARCH h * LIMIT 0 0"), (20_000 - steps).to_string());
     assert!(scene.store.resident_bytes() > before + 20_000 * 100, "the index counts as memory");
+}
+
+/// The room of the indexes of [`Scene::tight`].
+const INDEX_BYTES_MAX: u64 = 1 << 17;
+
+impl Scene {
+    /// A store that is full, among so many groups that its indexes have little room.
+    fn tight() -> Scene {
+        let mut scene = Scene::new();
+        let groups = (128 << 20) / INDEX_BYTES_MAX;
+        scene.store.set_capacity(Some(Capacity {
+            with_indexes: 0,
+            groups,
+            ..Capacity::alone(1 << 40)
+        }));
+        scene
+    }
+
+    fn build(&mut self, steps: usize) {
+        for _ in 0..steps {
+            if self.store.has_unbuilt_indexes() {
+                self.store.build_indexes_further();
+            }
+        }
+    }
+
+    /// Counts the documents of an index outside the log.
+    fn count_alone(&self, name: &str) -> String {
+        let words = ["FT.SEARCH", name, "*", "LIMIT", "0", "0"].map(str::as_bytes);
+        let search = call(&words, self.time_ms);
+        assert!(!self.store.awaits_index(&search));
+        text(&commands::query(&self.store, &search, self.time_ms))
+    }
+}
+
+/// Distinct words.
+fn words(numbers: std::ops::Range<u32>) -> String {
+    Vec::from_iter(numbers.map(|number| format!("w{number}"))).join(",")
+}
+
+#[test]
+fn index_stalls_at_its_memory_and_goes_on_once_it_fits() {
+    let mut scene = Scene::tight();
+    (0..200).for_each(|n| _ = scene.run(&format!("HSET k{n} t {}", words(10 * n..10 * n + 10))));
+    scene.run("FT.CREATE h SCHEMA t TEXT");
+    scene.build(1000);
+    assert!(!scene.store.has_unbuilt_indexes() && scene.count_alone("h").starts_with("OOM"));
+    assert!((INDEX_BYTES_MAX / 2..=INDEX_BYTES_MAX).contains(&scene.store.index_bytes()));
+    let mut dropping = Scene { store: scene.store.clone(), time_ms: 0 };
+    dropping.run("SET other type");
+    assert_eq!(["FT.DROPINDEX h DD", "KEYS *"].map(|line| dropping.run(line)), ["OK", "other"]);
+
+    (20..200).for_each(|n| _ = scene.run(&format!("DEL k{n}")));
+    scene.build(1000);
+    assert_eq!(scene.count_alone("h"), "20");
+
+    scene.run(&format!("HSET huge t {}", words(0..100_000)));
+    scene.build(1000);
+    assert!(!scene.store.has_unbuilt_indexes() && scene.count_alone("h").starts_with("OOM"));
+    scene.run("DEL huge");
+    scene.build(1000);
+    assert_eq!(scene.count_alone("h"), "20");
+}
+
+/// STORE-11. One replica builds eagerly, one now and then, and one starts anew before each search.
+#[test]
+fn replicas_refuse_the_same_searches_however_far_they_have_built_their_indexes() {
+    let (mut refused, mut answered) = (0, 0);
+    for seed in 0..10 {
+        let (mut rng, mut replicas) =
+            (ChaCha8Rng::seed_from_u64(seed), [(); 3].map(|()| Scene::tight()));
+        for line in ["FT.CREATE a SCHEMA t TEXT", "FT.CREATE b SCHEMA t TAG SORTABLE"] {
+            replicas.iter_mut().for_each(|it| _ = it.run(line));
+        }
+        for step in 0..400 {
+            let (key, first) = (rng.random_range(0..16), rng.random_range(0..3000));
+            let line = match rng.random_range(0..10) {
+                0..5 => format!(
+                    "HSET {{{}}}{key} t {}",
+                    key % 5,
+                    words(first..first + rng.random_range(1..220))
+                ),
+                5..7 => format!("DEL {{{}}}{key}", key % 5),
+                _ => format!("FT.SEARCH {} * LIMIT 0 0", ["a", "b"][key % 2]),
+            };
+            replicas[0].build(1000);
+            replicas[1].build(rng.random_range(0..2));
+            replicas[2].store = replicas[2].store.clone();
+            let replies = replicas.each_mut().map(|it| it.run(&line));
+            assert!(
+                replies.iter().all(|it| *it == replies[0]),
+                "seed {seed}, step {step}: {replies:?}"
+            );
+            assert!(replicas.iter().all(|it| it.store.index_bytes() <= INDEX_BYTES_MAX));
+            match line.starts_with("FT.SEARCH") {
+                true if replies[0].starts_with("OOM") => refused += 1,
+                true => {
+                    assert_eq!(replies[0], replicas[0].run("DBSIZE"));
+                    answered += 1;
+                }
+                false => {}
+            }
+        }
+    }
+    assert!(refused > 100 && answered > 100, "{refused} refused, {answered} answered");
 }
 
 #[test]

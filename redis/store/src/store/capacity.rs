@@ -21,8 +21,10 @@ pub(crate) const ELEMENTS_MIN: usize = 1 << 21;
 /// What the log says about the memory of a group's nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capacity {
-    /// The data that fits on the smallest node, beside its other groups.
+    /// The data that fits on the smallest node, beside its indexes and its other groups.
     pub bytes: u64,
+    /// The data and the indexes that fit there together.
+    pub with_indexes: u64,
     /// The groups of a node. They may all grow at once, so each takes only its part of the room until it hears anew.
     pub groups: u64,
     /// The size of the data when it has heard this.
@@ -32,7 +34,7 @@ pub struct Capacity {
 impl Capacity {
     /// The capacity of a group that has its nodes for itself.
     pub fn alone(bytes: u64) -> Capacity {
-        Capacity { bytes, groups: 1, data_bytes: 0 }
+        Capacity { bytes, with_indexes: bytes, groups: 1, data_bytes: 0 }
     }
 }
 
@@ -71,15 +73,27 @@ impl Store {
         self.totals.keys * ENTRY_BYTES + self.totals.bytes
     }
 
-    /// The size that no command takes the data beyond. A `maxmemory` above the capacity takes its place.
-    fn ceiling(&self) -> u64 {
-        let Some(capacity) = self.capacity() else { return u64::MAX };
-        let own_limit = match self.share {
+    /// The group's part of `maxmemory`. Above the capacity, it takes the place of that.
+    fn own_limit(&self) -> u64 {
+        match self.share {
             Share::OneOf(parts) => self.limit.bytes / parts,
             Share::Rest { neighbours, .. } => self.limit.bytes.saturating_sub(neighbours.pinned),
-        };
-        let limit = capacity.max(own_limit);
+        }
+    }
+
+    /// The size that no command takes the data beyond.
+    fn ceiling(&self) -> u64 {
+        let Some(capacity) = self.capacity() else { return u64::MAX };
+        let limit = capacity.max(self.own_limit());
         limit.saturating_add(EXCESS_BYTES_MIN.max(limit / EXCESS_PART))
+    }
+
+    /// The size that the indexes never exceed together (STORE-11). Its excess lets a store that is merely full keep its indexes.
+    pub(super) fn index_bytes_max(&self) -> u64 {
+        let Some(Capacity { with_indexes, groups, .. }) = self.capacity else { return u64::MAX };
+        let limit = with_indexes.max(self.own_limit());
+        let excess = (EXCESS_BYTES_MIN / groups).max(limit / EXCESS_PART);
+        limit.saturating_sub(self.data_bytes()).saturating_add(excess)
     }
 
     /// The size that an operation which begins now may take the data to. It may always keep the present size.

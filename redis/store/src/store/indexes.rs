@@ -3,6 +3,9 @@
 //! An index is derived: no checkpoint and no message has it. Each write notes its keys, and they are indexed again at the end of
 //! the log entry, or before a search within it. A new index reads the hash slots in short steps, between other work. Replicas
 //! differ in how far they are, so a search in the log first finishes that (STORE-9).
+//!
+//! An index that runs out of memory stalls, and goes on once there is room. A search in the log must not depend on that. So it frees
+//! all that its index can do without, and then the other indexes (STORE-11).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
-use quorate_search::{Document, Index, Schema};
+use quorate_search::{Document, Error, Index, Schema};
 
 use super::{Address, Collection, Deadline, Entry, Hash, Kind, Now, Store, hash};
 use crate::{Database, HASH_SLOT_COUNT, Key, catalog::Catalog};
@@ -30,6 +33,33 @@ pub(super) struct Built {
     place: Option<(u16, u32)>,
     /// Whether it was made within an operation that may be undone.
     is_tentative: bool,
+    /// The key that it has stalled at, and the free bytes that were too few for it.
+    stall: Option<(Key, u64)>,
+}
+
+impl Built {
+    /// Whether it has slots to read, and a chance to. Each attempt may take long, so the next needs twice the room.
+    fn may_go_on(&self, free_bytes: impl FnOnce() -> u64) -> bool {
+        !self.unread.is_empty() && self.stall.as_ref().is_none_or(|it| free_bytes() / 2 > it.1)
+    }
+
+    fn note_unread(&mut self, slot: u16) {
+        self.unread.insert(slot);
+        self.place.take_if(|place| place.0 == slot);
+        self.stall = None;
+    }
+
+    /// Frees the replaced documents, and those of the unread slots but `kept`, which may be outdated. Returns whether it had any.
+    fn shrink(&mut self, kept: Option<u16>, now: u64) -> bool {
+        let before = self.index.bytes();
+        for &slot in self.unread.iter().filter(|it| Some(**it) != kept) {
+            let keys = Vec::from_iter(self.index.keys_in(slot).map(|it| it.0.to_vec()));
+            keys.iter().for_each(|key| self.index.remove((slot, key), now));
+        }
+        self.place = None;
+        self.index.forget_replaced();
+        self.index.bytes() < before
+    }
 }
 
 #[derive(Debug, Default)]
@@ -80,10 +110,7 @@ impl Indexes {
 
     /// Records that all keys of a hash slot have changed.
     pub(super) fn note_slot(&mut self, at: usize) {
-        for built in self.get_mut().built.values_mut() {
-            built.unread.insert(at as u16);
-            built.place.take_if(|place| usize::from(place.0) == at);
-        }
+        self.get_mut().built.values_mut().for_each(|built| built.note_unread(at as u16));
     }
 
     /// Ends an operation that could be undone. Keys that it has borrowed were skipped, so all are indexed again.
@@ -97,12 +124,22 @@ impl Indexes {
 }
 
 impl State {
+    fn bytes(&self) -> u64 {
+        self.built.values().map(|it| it.index.bytes()).sum()
+    }
+
     fn drop_if(&mut self, mut is_gone: impl FnMut(&Built) -> bool) {
         for (_, built) in self.built.extract_if(.., |_, built| is_gone(built)) {
             self.dropped.push(built);
             self.catalog = None;
         }
     }
+}
+
+/// Whether an entry has a prefix and the type of an index.
+pub(super) fn is_covered(schema: &Schema, entry: &Entry) -> bool {
+    schema.covers(entry.key())
+        && if schema.is_json() { entry.is_json() } else { entry.kind() == Kind::Hash }
 }
 
 /// An entry's value at some time.
@@ -165,17 +202,26 @@ impl Store {
     }
 
     /// Adds an entry to an index that lacks it, if it belongs there. Returns the work.
-    pub(super) fn add_to(&self, index: &mut Index, slot: u16, entry: &Entry) -> u64 {
-        let (schema, now) = (index.schema(), self.index.0);
-        if !schema.covers(entry.key())
-            || !(if schema.is_json() { entry.is_json() } else { entry.kind() == Kind::Hash })
-        {
-            return 1;
+    pub(super) fn add_to(
+        &self,
+        index: &mut Index,
+        (slot, entry): (u16, &Entry),
+        bytes_max: u64,
+    ) -> Result<u64, Error> {
+        let (schema, now, mut added) = (index.schema(), self.index.0, Ok(()));
+        if !is_covered(schema, entry) {
+            return Ok(1);
         }
         self.read_document(entry, |document, deadlines| {
-            index.add((slot, entry.key()), document, deadlines.into_iter(), now)
+            added =
+                index.add((slot, entry.key()), document, deadlines.into_iter(), (now, bytes_max));
         });
-        DOCUMENT_WORK + entry.weight() / BYTES_PER_WORK
+        added.map(|()| DOCUMENT_WORK + entry.weight() / BYTES_PER_WORK)
+    }
+
+    /// The bytes that the indexes may still take.
+    fn free_bytes(&self, state: &State) -> u64 {
+        self.index_bytes_max().saturating_sub(state.bytes())
     }
 
     pub(super) fn new_index(&self, schema: &Arc<Schema>, database: Database) -> Built {
@@ -188,6 +234,7 @@ impl Store {
             unread: unread.chain(borrowed).collect(),
             place: None,
             is_tentative: !self.undo.is_empty(),
+            stall: None,
         }
     }
 
@@ -220,17 +267,23 @@ impl Store {
         let changed = BTreeSet::from_iter(
             state.changed[state.done..].iter().filter(|it| !self.borrows(it.0.into())),
         );
+        let mut free = if changed.is_empty() { 0 } else { self.free_bytes(state) };
         for (slot, key) in changed {
             let entry = self.slots[usize::from(*slot)]
                 .as_ref()
                 .and_then(|it| it.get(Address { database, key }));
-            for Built { index, .. } in
-                state.built.values_mut().filter(|it| it.index.schema().covers(key))
-            {
+            for built in state.built.values_mut().filter(|it| it.index.schema().covers(key)) {
+                let bytes_max = free.saturating_add(built.index.bytes());
+                built.stall.take_if(|stall| stall.0 == key);
                 if entry.is_some() || !is_planted(Bug::IndexStale) {
-                    index.remove((*slot, key), self.index.0);
+                    built.index.remove((*slot, key), self.index.0);
                 }
-                entry.map(|entry| self.add_to(index, *slot, entry));
+                if entry.is_some_and(|it| {
+                    self.add_to(&mut built.index, (*slot, it), bytes_max).is_err()
+                }) {
+                    built.note_unread(*slot);
+                }
+                free = bytes_max - built.index.bytes();
             }
         }
         if self.undo.is_empty() {
@@ -241,23 +294,30 @@ impl Store {
         guard
     }
 
-    /// Lets an index read its unread hash slots, until the work reaches `work_max`. Returns the work.
-    pub(super) fn read_slots(&self, built: &mut Built, database: Database, work_max: u64) -> u64 {
-        let (Built { index, unread, place, .. }, mut work, mut next) = (built, 0, 0);
+    /// Lets an index read its unread hash slots, until the work reaches `work_max` or it stalls at `bytes_max`. Returns the work.
+    fn read_slots(
+        &self,
+        built: &mut Built,
+        database: Database,
+        (work_max, bytes_max): (u64, u64),
+    ) -> u64 {
+        let (mut work, mut next, now) = (0, 0, self.index.0);
+        built.stall = None;
         while work < work_max
-            && let Some(&slot) = unread.range(next..).next()
+            && let Some(&slot) = built.unread.range(next..).next()
         {
             next = slot + 1;
             if self.borrows(slot.into()) {
                 continue;
             }
-            let from = place.take_if(|it| it.0 == slot).map(|it| it.1);
+            let from = built.place.take_if(|it| it.0 == slot).map(|it| it.1);
             let most =
                 if from.is_some() { 0 } else { (work_max - work).div_ceil(DOCUMENT_WORK) as usize };
-            let former = Vec::from_iter(index.keys_in(slot).take(most).map(|it| it.0.to_vec()));
-            former.iter().for_each(|key| index.remove((slot, key), self.index.0));
+            let former =
+                Vec::from_iter(built.index.keys_in(slot).take(most).map(|it| it.0.to_vec()));
+            former.iter().for_each(|key| built.index.remove((slot, key), now));
             work += 1 + DOCUMENT_WORK * former.len() as u64;
-            if from.is_none() && index.keys_in(slot).next().is_some() {
+            if from.is_none() && built.index.keys_in(slot).next().is_some() {
                 break;
             }
             let mut last = None;
@@ -267,15 +327,65 @@ impl Store {
             {
                 let hash = hash(entry.key());
                 if last.replace(hash).is_some_and(|last| last != hash) && work >= work_max {
-                    *place = Some((slot, hash));
+                    built.place = Some((slot, hash));
                     return work;
                 }
-                index.remove((slot, entry.key()), self.index.0);
-                work += self.add_to(index, slot, entry);
+                built.index.remove((slot, entry.key()), now);
+                let mut added = self.add_to(&mut built.index, (slot, entry), bytes_max);
+                if added.is_err() && built.shrink(Some(slot), now) {
+                    added = self.add_to(&mut built.index, (slot, entry), bytes_max);
+                }
+                let Ok(more) = added else {
+                    let free = bytes_max.saturating_sub(built.index.bytes());
+                    built.stall = Some((Key::copy_from_slice(entry.key()), free));
+                    built.place = Some((slot, hash));
+                    return work;
+                };
+                work += more;
             }
-            unread.remove(&slot);
+            built.unread.remove(&slot);
         }
         work
+    }
+
+    /// Builds the rest of an index that is not among `others`. `is_alone` allows a result that differs between replicas.
+    pub(super) fn finish_index(
+        &self,
+        (built, others): (&mut Built, &mut State),
+        database: Database,
+        is_alone: bool,
+    ) -> Result<(), Error> {
+        let fits = |built: &mut Built, bytes_max| {
+            self.read_slots(built, database, (u64::MAX, bytes_max));
+            built.stall.is_none()
+        };
+        let (most, room) = (self.index_bytes_max(), self.free_bytes(others));
+        if is_alone {
+            let free = room.saturating_sub(built.index.bytes());
+            let is_built = built.unread.is_empty() || built.may_go_on(|| free) && fits(built, room);
+            return is_built.then_some(()).ok_or(Error::Memory);
+        }
+        if built.index.bytes() <= most && built.stall.is_none() && fits(built, room) {
+            return Ok(());
+        }
+        // What remains is a part of what any replica would build, so all find the same.
+        let borrowed = self.access.iter().flat_map(|it| it.borrowed_slots.keys());
+        built.unread.extend(borrowed.map(|at| *at as u16));
+        built.shrink(None, self.index.0);
+        if built.index.bytes() > most {
+            return Err(Error::Memory);
+        }
+        if fits(built, room) {
+            return Ok(());
+        }
+        if room == most {
+            return Err(Error::Memory);
+        }
+        for other in others.built.values_mut() {
+            let empty = self.new_index(other.index.schema(), others.database);
+            *other = empty;
+        }
+        fits(built, most).then_some(()).ok_or(Error::Memory)
     }
 
     fn has_indexes(&mut self) -> bool {
@@ -296,27 +406,33 @@ impl Store {
     pub fn has_unbuilt_indexes(&self) -> bool {
         !self.users.catalog().indexes.is_empty() && {
             let state = self.indexes.lock();
-            state.catalog.is_none() || state.built.values().any(|it| !it.unread.is_empty())
+            state.catalog.is_none()
+                || state.built.values().any(|it| it.may_go_on(|| self.free_bytes(&state)))
         }
     }
 
     /// Takes a short step in building the indexes.
     pub fn build_indexes_further(&mut self) {
         let (mut state, mut work, mut finished) = (self.updated_indexes(), 0, 0);
-        let database = state.database;
-        for built in state.built.values_mut().filter(|it| !it.unread.is_empty()) {
-            work += self.read_slots(built, database, STEP_WORK.saturating_sub(work));
-            finished += u64::from(built.unread.is_empty());
+        let (database, mut free) = (state.database, self.free_bytes(&state));
+        for built in state.built.values_mut() {
+            if work < STEP_WORK && built.may_go_on(|| free) {
+                let bytes_max = free.saturating_add(built.index.bytes());
+                work += self.read_slots(built, database, (STEP_WORK - work, bytes_max));
+                free = bytes_max - built.index.bytes();
+                finished += u64::from(built.unread.is_empty() || built.stall.is_some());
+            }
         }
         drop(state);
         // The searches that wait for an index run again.
         self.filled += finished;
     }
 
-    /// Whether an index has yet to read some hash slots.
+    /// Whether an index has yet to read some hash slots, and has not stalled.
     pub(crate) fn is_building(&self, name: &[u8]) -> bool {
         let Some(schema) = self.users.catalog().get(name) else { return false };
-        !self.updated_indexes().built[schema.name()].unread.is_empty()
+        let state = self.updated_indexes();
+        state.built[schema.name()].may_go_on(|| self.free_bytes(&state))
     }
 
     /// Whether a document of an index expires between the last entry and some time.
@@ -335,6 +451,6 @@ impl Store {
 
     /// An estimate of the memory of the indexes.
     pub fn index_bytes(&self) -> u64 {
-        self.indexes.lock().built.values().map(|it| it.index.bytes()).sum()
+        self.indexes.lock().bytes()
     }
 }

@@ -7,7 +7,10 @@ use quorate_protocol::{decode, encode};
 use quorate_search::{Document, Error, Found, Index, Request, Schema, Scope, Statistics};
 use serde::{Deserialize, Serialize};
 
-use super::{Address, Entry, Store, indexes::Built};
+use super::{
+    Address, Entry, Store,
+    indexes::{Built, is_covered},
+};
 use crate::{Database, Key, Value};
 
 /// Sorted, inclusive ranges of hash slots.
@@ -25,6 +28,17 @@ struct Question {
     statistics: Option<Statistics>,
     /// The lent keys that the operation has changed. It searches these itself.
     hidden: Vec<Key>,
+}
+
+/// What a search needs of its index.
+#[derive(Clone, Copy, PartialEq)]
+enum Demand {
+    /// It takes what has been built so far.
+    Progress,
+    /// It needs all documents, and runs on one replica.
+    Alone,
+    /// It needs all documents, and must have the same result on every replica.
+    Replicated,
 }
 
 struct Part<'a> {
@@ -59,22 +73,28 @@ impl Store {
         self.numbering().stored(Database::FIRST)
     }
 
-    /// Gives `read` an index of a stored database. Unless it `may_lag`, it first reads all hash slots.
+    /// Gives `read` an index of a stored database.
     fn with_index<T>(
         &self,
         (schema, database): (&Arc<Schema>, Database),
-        may_lag: bool,
-        read: impl FnOnce(&Built) -> T,
-    ) -> T {
-        let (mut state, mut own) = (self.updated_indexes(), None);
+        demand: Demand,
+        read: impl FnOnce(&Built) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut state = self.updated_indexes();
         let is_alike =
-            |it: &&mut Built| it.index.schema() == schema && database == self.first_database();
-        let built = state.built.get_mut(schema.name()).filter(is_alike);
-        let built = built.unwrap_or_else(|| own.insert(self.new_index(schema, database)));
-        if !may_lag {
-            self.read_slots(built, database, u64::MAX);
+            |it: &Built| it.index.schema() == schema && database == self.first_database();
+        let is_kept = state.built.get(schema.name()).is_some_and(is_alike);
+        let kept = is_kept.then(|| state.built.remove(schema.name())).flatten();
+        let mut built = kept.unwrap_or_else(|| self.new_index(schema, database));
+        let completed = match demand {
+            Demand::Progress => Ok(()),
+            _ => self.finish_index((&mut built, &mut state), database, demand == Demand::Alone),
+        };
+        let result = completed.and_then(|()| read(&built));
+        if is_kept {
+            state.built.insert(schema.name().clone(), built);
         }
-        read(built)
+        result
     }
 
     /// Searches the store's own keys in some hash slots. `is_alone` allows an answer that differs between replicas.
@@ -85,17 +105,18 @@ impl Store {
         statistics: Option<&Statistics>,
     ) -> Result<Found, Error> {
         let part = Part { store: self, database: self.first_database(), slots, hidden: &[] };
-        self.with_index(
-            (schema, part.database),
-            is_alone && !request.reads_documents(),
-            |Built { index, unread, .. }| {
-                let mut found = index.find(request, &part, statistics)?;
-                if is_alone {
-                    found.set_local(index.bytes(), unread.len() as u64);
-                }
-                Ok(found)
-            },
-        )
+        let demand = match is_alone {
+            true if request.reads_documents() => Demand::Alone,
+            true => Demand::Progress,
+            false => Demand::Replicated,
+        };
+        self.with_index((schema, part.database), demand, |Built { index, unread, .. }| {
+            let mut found = index.find(request, &part, statistics)?;
+            if is_alone {
+                found.set_local(index.bytes(), unread.len() as u64);
+            }
+            Ok(found)
+        })
     }
 
     /// The index of the last whole log entry, and whether a search has had the same matches since an earlier one.
@@ -103,20 +124,38 @@ impl Store {
         &self,
         (schema, request): (&Arc<Schema>, &Request),
         since: Option<u64>,
-    ) -> (u64, bool) {
+    ) -> (u64, Result<bool, Error>) {
         let check = |since| {
-            self.with_index((schema, self.first_database()), false, |it| {
-                it.index.is_unchanged_for(request, since)
+            self.with_index((schema, self.first_database()), Demand::Alone, |it| {
+                Ok(it.index.is_unchanged_for(request, since))
             })
         };
-        (self.indexes.settled, since.is_some_and(check))
+        (self.indexes.settled, since.map_or(Ok(false), check))
     }
 
-    /// The keys in some hash slots that an index has.
+    /// The keys in some hash slots that an index has, or would have with enough memory.
     pub(crate) fn indexed_keys(&self, schema: &Arc<Schema>, slots: Slots<'_>) -> Vec<Key> {
-        self.with_index((schema, self.first_database()), false, |Built { index, .. }| {
-            let keys = slots.iter().flat_map(|it| it.0..=it.1).flat_map(|slot| index.keys_in(slot));
-            keys.filter(|it| it.1).map(|it| Key::copy_from_slice(it.0)).collect()
+        let (database, slots) = (self.first_database(), || slots.iter().flat_map(|it| it.0..=it.1));
+        let indexed =
+            self.with_index((schema, database), Demand::Replicated, |Built { index, .. }| {
+                let keys = slots().flat_map(|slot| index.keys_in(slot));
+                Ok(keys.filter(|it| it.1).map(|it| Key::copy_from_slice(it.0)).collect())
+            });
+        indexed.unwrap_or_else(|_| {
+            let (empty, mut keys) = (Index::new(schema.clone(), 0), vec![]);
+            let entries = slots()
+                .flat_map(|at| &self.slots[usize::from(at)])
+                .flat_map(|it| it.of_database(database, 0));
+            for entry in entries.filter(|entry| is_covered(schema, entry)) {
+                self.read_document(entry, |document, _| {
+                    keys.extend(
+                        empty
+                            .takes(entry.key(), document)
+                            .then(|| Key::copy_from_slice(entry.key())),
+                    );
+                });
+            }
+            keys
         })
     }
 
@@ -128,7 +167,7 @@ impl Store {
             let part = Part { store: self, database, slots, hidden: &hidden };
             let found = Schema::parse(&definition).map(Arc::new).and_then(|schema| {
                 let request = Request::parse(&command)?;
-                self.with_index((&schema, database), false, |it| {
+                self.with_index((&schema, database), Demand::Replicated, |it| {
                     it.index.find(&request, &part, statistics.as_ref())
                 })
             });
@@ -190,10 +229,9 @@ impl Store {
         }
         let (database, changed) = (self.first_database(), self.changed_copies(schema));
         let mut copies = Index::new(schema.clone(), 0);
-        changed
-            .iter()
-            .filter_map(|it| Some((it.0, it.2?)))
-            .for_each(|(slot, entry)| _ = self.add_to(&mut copies, slot, entry));
+        for copy in changed.iter().filter_map(|it| Some((it.0, it.2?))) {
+            self.add_to(&mut copies, copy, self.index_bytes_max()).map_err(refusal)?;
+        }
         let mut all = vec![
             self.find((schema, request), (&own, false), statistics).map_err(refusal)?,
             copies
