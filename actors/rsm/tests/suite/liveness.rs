@@ -131,8 +131,8 @@ fn planted_bug_that_strands_batches_behind_a_snapshot_is_detected() {
 #[test]
 fn new_command_does_not_wait_for_commands_in_flight_on_a_slow_link() {
     const ONE_WAY: Duration = Duration::from_millis(25);
-    // A batch and a commit notice each wait briefly. Waiting for a command in flight would add a whole trip.
-    const MORE: Duration = Duration::from_millis(15);
+    // A batch and a commit notice each wait for 5 ms, and a timer fires up to 1 ms late.
+    const MORE: Duration = Duration::from_millis(12);
     for engine in ENGINES {
         let options = Options { engine, ..Options::servers(3) };
         run_machine_with(1, options, Counter::default, async |replicas| {
