@@ -6,6 +6,9 @@ use quorate_protocol::{GroupId, NodeId};
 
 use crate::{messages::Resources, overview::Overview};
 
+/// A full disk is only sure to have room for moves of this part of its data: half of what it keeps for a rewrite.
+const MOVED_PART: u64 = 16;
+
 /// The disks as the reports show them, less the moves that are planned.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disks {
@@ -82,6 +85,17 @@ impl Disks {
             let fits = |disk: &Resources| bytes <= disk.room_bytes && (has_shard || !disk.is_full);
             self.nodes.get(&node).is_none_or(fits)
         })
+    }
+
+    /// Whether a shard may find no room on the full disks of its nodes, even after all other moves have ended.
+    pub(crate) fn is_too_large(&self, shard: usize) -> bool {
+        let Some((owner, bytes)) = self.shards.get(shard) else { return false };
+        let bytes_on = |node: &NodeId| {
+            let groups = self.hosts.iter().filter(|(_, nodes)| nodes.contains(node));
+            groups.fold(0, |sum: u64, (group, _)| sum.saturating_add(self.bytes_of(*group)))
+        };
+        let mut full = self.hosts.get(owner).into_iter().flatten().filter(|it| self.is_full(**it));
+        full.any(|node| charge(*bytes, true) > bytes_on(node) / MOVED_PART)
     }
 
     /// Counts a shard on the nodes of a group.

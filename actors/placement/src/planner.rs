@@ -20,6 +20,7 @@ use crate::{
     demand,
     families::{FamilyView, Task},
     memory::Memory,
+    messages::Size,
     overview::Overview,
     sites::Shares,
 };
@@ -454,37 +455,55 @@ impl Planner<'_> {
         }
         let mut owners = view.configuration.owners.clone();
         let moved = balance::spread_shards(&mut owners, &weights, &serving, self.memory.clone());
+        if moved == 0 {
+            return self.split_for_disks(&weights, &serving);
+        }
         let reason = match (dissolving, shrinking) {
             (Some(group), _) => format!("{group} dissolves"),
             (None, Some(group)) => format!("no further node has memory for {group}"),
             (None, None) => "the groups' bytes and load are uneven".to_string(),
         };
-        (moved > 0).then(|| {
-            self.step(format!("{moved} shards move, since {reason}"), |plan, next| {
-                next.groups.extend(serving.iter().map(|group| (*group, vec![])));
-                (next.owners, plan.reason) = (owners, reason);
-            })
-        })
+        Some(self.step(format!("{moved} shards move, since {reason}"), |plan, next| {
+            next.groups.extend(serving.iter().map(|group| (*group, vec![])));
+            (next.owners, plan.reason) = (owners, reason);
+        }))
     }
 
     /// Splits every shard in two if there are too few shards, or if one is too heavy to balance.
     fn split(&self, weights: &[Weight], groups: usize) -> Option<Step> {
         let heavy = weights.iter().position(|weight| weight.divisible * groups as f64 > 0.5);
         let why = match heavy {
-            _ if groups < 2 || 2 * weights.len() > SHARDS_MAX => return None,
+            _ if groups < 2 => return None,
             Some(shard) => format!("s{shard} has more than half of a group's share"),
             None if weights.len() < groups * SHARDS_PER_GROUP_MIN => {
                 format!("{groups} groups need more")
             }
             None => return None,
         };
-        Some(self.step(
-            format!("the shards split into {}, since {why}", 2 * weights.len()),
-            |plan, next| {
+        self.split_all(&why)
+    }
+
+    /// Splits them if full disks have no room to move one, and it has several large hash slots.
+    fn split_for_disks(&self, weights: &[Weight], serving: &[GroupId]) -> Option<Step> {
+        let (disks, owners) = (&self.memory.disks, &self.view.configuration.owners);
+        let is_stuck = |(shard, size): (usize, &Size)| {
+            size.heaviest < size.total - size.total / 4
+                && !weights[shard].is_home
+                && disks.is_too_large(shard)
+                && serving.iter().any(|to| *to != owners[shard] && !disks.admit(shard, *to))
+        };
+        let shard = self.view.sizes().iter().enumerate().position(is_stuck)?;
+        self.split_all(&format!("full disks have no room to move s{shard}"))
+    }
+
+    fn split_all(&self, why: &str) -> Option<Step> {
+        let shards = 2 * self.view.configuration.owners.len();
+        (shards <= SHARDS_MAX).then(|| {
+            self.step(format!("the shards split into {shards}, since {why}"), |plan, next| {
                 *next = std::mem::take(next).split(2);
                 plan.is_splitting = true;
-            },
-        ))
+            })
+        })
     }
 
     /// Whether no group or shard is moving, and all nodes are responsive.

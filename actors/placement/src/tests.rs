@@ -684,6 +684,27 @@ fn shards_that_move_together_fit_on_the_disks() {
 }
 
 #[test]
+fn shards_split_if_full_disks_have_no_room_to_move_one() {
+    let next = |bytes: fn(u16) -> u64, room_mib: u64| {
+        let mut cluster = Cluster::of(4, bytes);
+        let first = *cluster.plan.groups.keys().next().expect("it has four");
+        cluster.configuration.owners.fill(first);
+        let room_bytes = room_mib * MIB;
+        cluster.resources = Some(Resources { room_bytes, is_full: true, ..Resources::default() });
+        cluster.report();
+        cluster.next().map(|step| step.text).unwrap_or_default()
+    };
+    // Sixteen shards have two queues each.
+    let pairs = |slot| if slot < 4096 && slot % 128 == 0 { 4 * MIB } else { 0 };
+    assert_eq!(
+        next(pairs, 10),
+        "the shards split into 128, since full disks have no room to move s0"
+    );
+    assert_eq!(next(|slot| if slot % 1024 == 0 { 8 * MIB } else { 10 }, 10), "", "it cannot help");
+    assert_eq!(next(|_| 8192, 1), "", "small shards fit once checkpoints have freed space");
+}
+
+#[test]
 fn small_replicas_leave_full_disks_before_any_shard_does() {
     let mut cluster = Cluster::of(4, |_| 4096);
     let first = *cluster.plan.groups.keys().next().expect("it has four");
