@@ -53,7 +53,8 @@ async fn clerk(world: World, me: usize, client: Recorded, stop: Rc<Cell<bool>>) 
     let (key, mut count, mut expected) = (me.to_string(), 0, String::new());
     client.put(&key, "").await;
     while !stop.get() {
-        if world.permille(500) {
+        // Under faults it gets few turns, which could all be reads.
+        if world.permille(500) || count == 0 {
             let token = token(me, count);
             client.append(&key, &token).await;
             expected += &token;

@@ -343,12 +343,13 @@ fn lagging_member_fetches_only_changed_images() {
                 assert!(installed(&world, N3).await > 0, "it came back by the log, which is gone");
                 // The changed keys are in a few images and their deltas, of one or two parts each.
                 let asked = asked_images(&world) - before.1;
-                let most = there.len() as u64 / 2;
+                let (kept, new): (Vec<_>, Vec<_>) =
+                    images(&world, N3).into_iter().partition(|it| there.contains(it));
                 assert!(
-                    (1..=most).contains(&asked),
-                    "{asked} questions for {} images",
-                    there.len()
+                    (1..=2 * new.len() as u64).contains(&asked),
+                    "{asked} questions for {new:?}"
                 );
+                assert!(kept.len() > there.len() / 2, "it has kept only {kept:?} of {there:?}");
                 assert!(parts(&world) - before.0 >= asked);
                 converged(&world).await;
                 for node in world.servers() {

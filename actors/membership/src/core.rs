@@ -735,7 +735,10 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
             Timer::PendingChanges => self.repeat_changes(out),
             Timer::RemovalNotices => self.repeat_removal_notices(out),
             Timer::Room => self.expire_disk_reports(out),
-            Timer::Level => self.report_support(out),
+            Timer::Level => {
+                self.levels.assume_oldest();
+                self.report_support(out);
+            }
         }
     }
 

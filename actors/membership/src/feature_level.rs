@@ -63,12 +63,18 @@ impl Levels {
         Levels {
             me,
             supports,
-            least: FeatureLevel::OLDEST,
+            least: FeatureLevel::FIRST,
             most: supports,
             level: FeatureLevel::FIRST,
             supported: BTreeMap::new(),
             support_question,
         }
+    }
+
+    /// Stops waiting for silent members, which support the last release's level in any case. A node that asked for that at
+    /// its start would propose before it has replayed its log or heard of the leader, and so depose it.
+    pub(crate) fn assume_oldest(&mut self) {
+        self.least = self.least.max(FeatureLevel::OLDEST);
     }
 
     /// Sets the target to `level`, which all nodes of the cluster support.

@@ -724,6 +724,17 @@ fn supports(level: u32, life: u64, question: u64) -> Message {
     Message::Supports { level: FeatureLevel(level), life, question }
 }
 
+/// A proposal makes a Paxos node campaign, unless it has heard of the leader.
+#[test]
+fn starting_node_asks_for_no_level_that_its_log_may_have() {
+    let mut one = supporting(1, 16);
+    receive(&mut one, 2, supports(16, 20, 0));
+    let (_, question) = raised(&receive(&mut one, 3, supports(16, 30, 0)));
+    let (_, question) = question.expect("all have reported");
+    assert_eq!(raised(&receive(&mut one, 2, supports(16, 20, question))).0, Some(0));
+    assert_eq!(turn(&mut one).0, Some(13));
+}
+
 #[test]
 fn feature_level_rises_only_when_all_members_support_it_at_once() {
     let mut one = supporting(1, 16);
@@ -753,6 +764,7 @@ fn feature_level_rises_only_when_all_members_support_it_at_once() {
 #[test]
 fn downgraded_node_does_not_count_toward_a_higher_feature_level() {
     let mut one = supporting(1, 14);
+    turn(&mut one);
     receive(&mut one, 2, supports(14, 20, 0));
     let (_, question) = raised(&receive(&mut one, 3, supports(14, 30, 0)));
     let (_, question) = question.expect("all have said so");
