@@ -76,4 +76,6 @@ rules! {
     12: refuses_waiting_joints,
     /// A group knows how much its nodes can hold, and refuses more.
     14: has_capacity,
+    /// A long session moves in several chunks.
+    14: cuts_sessions,
 }

@@ -333,6 +333,28 @@ impl<R> SessionImage<R> {
     }
 }
 
+impl<R: Clone> SessionImage<R> {
+    /// Cuts out the replies after a serial, as far as they fit, but at least one. Returns the last one's serial if more follow.
+    pub fn part(
+        &self,
+        after: Option<u64>,
+        mut fits: impl FnMut(&R) -> bool,
+    ) -> (Self, Option<u64>) {
+        let (whole, from) = (&*self.0, after.map_or(Bound::Unbounded, Bound::Excluded));
+        let (mut replies, mut last) = (BTreeMap::new(), None);
+        for (serial, reply) in whole.replies.range((from, Bound::Unbounded)) {
+            if !fits(reply) && !replies.is_empty() {
+                last = replies.keys().next_back().copied();
+                break;
+            }
+            replies.insert(*serial, reply.clone());
+        }
+        let keys = whole.keys.range((from, last.map_or(Bound::Unbounded, Bound::Included)));
+        let keys = keys.map(|(serial, key)| (*serial, key.clone())).collect();
+        (SessionImage(Arc::new(Session { replies, keys, ..*whole })), last)
+    }
+}
+
 /// The clients of one scope. A clone shares every session until one of the two changes it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Sessions<R> {
@@ -426,6 +448,14 @@ impl<R: Clone> Sessions<R> {
         Arc::make_mut(&mut session).last_ms = time_ms;
         self.swept_ms = self.swept_ms.max(time_ms);
         self.clients.insert(client_id, session);
+    }
+
+    /// Adds a further [part](SessionImage::part) to a session that it has adopted.
+    pub fn adopt_part(&mut self, client_id: u64, image: SessionImage<R>) {
+        let Session { mut replies, mut keys, .. } = Arc::unwrap_or_clone(image.0);
+        let session = Arc::make_mut(self.clients.entry(client_id).or_default());
+        session.replies.append(&mut replies);
+        session.keys.append(&mut keys);
     }
 
     /// Number of clients.

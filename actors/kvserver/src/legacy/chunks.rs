@@ -7,7 +7,7 @@ use crate::{
     shards::{Chunk, has_edits},
 };
 
-/// Whether a chunk has only what a group with these rules knew. For one that serves, that is all.
+/// Whether a chunk has only what a group with these rules knew.
 pub(crate) fn is_known(chunk: &Chunk, rules: Rules) -> bool {
     let (extras, any) = (&chunk.extras, |has: fn(&Pair) -> bool| chunk.pairs.iter().any(has));
     let needs_one_store = || {
@@ -29,4 +29,5 @@ pub(crate) fn is_known(chunk: &Chunk, rules: Rules) -> bool {
         && (rules.is_one_store() || !needs_one_store())
         && (rules.has_ropes() || !needs_ropes())
         && (rules.has_documents() || !needs_documents())
+        && (rules.cuts_sessions() || chunk.next.iter().all(|next| next.begun_session().is_none()))
 }

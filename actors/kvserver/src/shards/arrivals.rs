@@ -119,8 +119,13 @@ impl Machine {
             self.store.make_room_for(arrival.fragments.bytes() as u64);
         }
         arrival.total = Some(chunk.total);
+        let is_first = chunk.round.as_ref().is_some_and(|round| round.is_first);
+        let begun = chunk.after.begun_session().filter(|_| !is_first);
         for (client_id, image) in chunk.sessions {
-            arrival.sessions.adopt(client_id, image, at.time_ms);
+            match begun == Some(client_id) {
+                true => arrival.sessions.adopt_part(client_id, image),
+                false => arrival.sessions.adopt(client_id, image, at.time_ms),
+            }
         }
         let ChunkExtras { lost, limit, functions, users, shared_version: version, deleted, .. } =
             chunk.extras;

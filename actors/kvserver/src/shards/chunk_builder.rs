@@ -20,6 +20,8 @@ use crate::{
 
 /// The encoded size of a pair without its key and value.
 const PAIR_BYTES: usize = 16;
+/// The same for a reply without its values.
+const REPLY_BYTES: usize = 32;
 /// The items of a large hash or set go all over the receiver's index, and each copies a leaf while a checkpoint shares it.
 /// Clients wait behind a chunk, so it has only this many of them, or else this fraction of its bytes.
 const SCATTERED_ITEMS: usize = 400;
@@ -28,6 +30,8 @@ const SCATTERED_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// On disk, each member of a sorted set changes another page of that index. With more than these, the receiver's thread would
 /// have to write pages itself, and its groups would lose their leaders meanwhile.
 const PAGED_MEMBERS: usize = 128;
+/// A longer session goes in chunks of its own, of this size or of one reply.
+const SESSION_BYTES_MAX: usize = 256 * 1024;
 
 impl Machine {
     /// Returns the chunk that follows a cursor, or `None` if this replica cannot supply it.
@@ -162,18 +166,34 @@ impl<'a> ChunkBuilder<'a> {
     }
 
     fn add_sessions(&mut self, sessions: &Sessions<Reply>, only: Option<&BTreeSet<u64>>) -> bool {
-        let client = match self.after {
-            Cursor::Start => None,
-            Cursor::Client(client_id) => Some(*client_id),
+        let (client, begun) = match *self.after {
+            Cursor::Start => (None, None),
+            Cursor::Client(client_id) => (Some(client_id), None),
+            Cursor::Reply { client_id, serial } => {
+                (client_id.checked_sub(1), Some((client_id, serial)))
+            }
             _ => return true,
         };
         let is_wanted = |client_id: &u64| only.is_none_or(|only| only.contains(client_id));
         for (client_id, image) in sessions.after(client).filter(|(id, _)| is_wanted(id)) {
-            if self.is_full() {
+            let sent = begun.filter(|it| it.0 == client_id).map(|it| it.1);
+            let is_long = sent.is_some()
+                || self.store.rules().cuts_sessions() && session_bytes(&image) > SESSION_BYTES_MAX;
+            if self.is_full() || is_long && self.bytes > 0 {
                 return false;
             }
+            let mut bytes = 0;
+            let fits = |reply: &Reply| {
+                bytes += REPLY_BYTES + reply.weight();
+                bytes <= SESSION_BYTES_MAX
+            };
+            let (image, last) = if is_long { image.part(sent, fits) } else { (image, None) };
             self.bytes += session_bytes(&image);
             self.chunk.sessions.push((client_id, image));
+            if let Some(serial) = last {
+                self.chunk.next = Some(Cursor::Reply { client_id, serial });
+                return false;
+            }
             self.chunk.next = Some(Cursor::Client(client_id));
         }
         true

@@ -39,6 +39,13 @@ pub enum Cursor {
         /// The progress within the round.
         within: Box<Cursor>,
     },
+    /// The sessions before this client's, and its replies through this serial. Requires feature level 14.
+    Reply {
+        /// The client.
+        client_id: u64,
+        /// The serial.
+        serial: u64,
+    },
 }
 
 impl Cursor {
@@ -47,6 +54,15 @@ impl Cursor {
         match self {
             Cursor::Round { round, .. } => *round,
             _ => 1,
+        }
+    }
+
+    /// The client whose session the next chunk continues.
+    pub(crate) fn begun_session(&self) -> Option<u64> {
+        match self {
+            Cursor::Round { within, .. } => within.begun_session(),
+            Cursor::Reply { client_id, .. } => Some(*client_id),
+            _ => None,
         }
     }
 

@@ -8,8 +8,11 @@ use quorate_kvserver::{
     Chunk, Command, Cursor, HashSlot, KvError, Load, Machine, Moving, Op, Phase, RedisCall, Reply,
     Value, View,
 };
-use quorate_protocol::{GroupId, NodeId, log::Index};
-use quorate_rsm::{At, Caller, ReplicatedMachine, Scopes, SessionImage, Verdict, machine::Section};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId, log::Index};
+use quorate_rsm::{
+    At, Caller, ReplicatedMachine, Scopes, SessionImage, Verdict,
+    machine::{Effects, Input, Section},
+};
 use quorate_shardmaster::{Configuration, ShardId};
 use quorate_test_support::size::sized;
 use rand::{RngExt, SeedableRng};
@@ -505,6 +508,42 @@ fn client_retry_at_the_new_owner_executes_once() {
     assert!(matches!(a.apply(once(2)), Reply::Error(KvError::WrongGroup { ask: B, .. })));
     b.fetch(&a, S2, 2, WHOLE);
     assert_eq!((b.apply(once(2)), b.apply(once(3))), (number(2), number(3)));
+}
+
+#[test]
+fn long_session_moves_in_chunks_of_one_long_reply() {
+    const LONG: usize = 900_000;
+    let (mut a, mut b) = pair();
+    let set_level = |group: &mut Replica, level| {
+        group.machine.on_input(Input::Level(level), &mut Effects::default())
+    };
+    set_level(&mut a, FeatureLevel::NEWEST);
+    set_level(&mut b, FeatureLevel::OLDEST);
+    for (client_id, serial) in [0, 3].into_iter().flat_map(|id| (100..130).map(move |it| (id, it)))
+    {
+        let bytes = if serial % 10 < 2 { LONG } else { 50_000 };
+        let caller = Caller { scope: S2.0, client_id, serial, after: 0 };
+        a.scopes.note_key(caller, &key(S2, "long"));
+        let reply = Reply::Redis(Value::bulk(vec![serial as u8; bytes]));
+        a.scopes.get_mut(S2.0).applied(client_id, serial, 100, reply, 0);
+    }
+    let replies = |group: &Replica| {
+        let sessions = group.scopes.get(S2.0).expect("it has the shard");
+        Vec::from_iter((0..7).flat_map(|id| (0..140).map(move |serial| sessions.check(id, serial))))
+    };
+    let wanted = replies(&a);
+    assert_eq!(a.give_up(S2, 2), 1);
+    let first = a.chunk(S2, 2, &Cursor::Start, WHOLE).expect("it is given up");
+    assert_eq!(b.receive(S2, 2, &first), 0, "a member may run the last release");
+    set_level(&mut b, FeatureLevel::NEWEST);
+    while let Some(cursor) = b.cursor(S2) {
+        let chunk = a.chunk(S2, 2, &cursor, 256 * 1024).expect("it is given up");
+        assert!(chunk.encode().len() < LONG + 1000, "{} bytes", chunk.encode().len());
+        assert_eq!(b.receive(S2, 2, &chunk), 1);
+        b = b.restarted(1 << 20);
+        set_level(&mut b, FeatureLevel::NEWEST);
+    }
+    assert!(replies(&b) == wanted);
 }
 
 /// In every phase, a replica restored from its snapshot behaves like one that never stopped.
