@@ -193,7 +193,7 @@ impl<'a> Wiring<'a> {
         let ((consensus, consensus_thread), node) = (ConsensusThread::start(), host.node.clone());
         let memory_bytes = site(&resources.config).memory_bytes;
         node.ledger().fit_logs(memory_bytes);
-        if memory_bytes > 0 && !resources.config.values_on_disk {
+        if memory_bytes > 0 {
             node.ledger().fit_data(memory_bytes);
         }
         consensus.run(move || _ = actix_rt::spawn(watchdog::report(node, report)));

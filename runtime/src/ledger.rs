@@ -27,7 +27,7 @@ pub enum Kind {
     Backlog,
     /// Entries that wait for a checkpoint. The group's credit falls with their room.
     Unsaved,
-    /// The data of the replicas, on a node that keeps it in memory. At the bound, their groups refuse to grow.
+    /// The data and the indexes of the replicas, without values that go to disk. At the bound, their groups refuse to grow.
     Data,
 }
 

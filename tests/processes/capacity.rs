@@ -162,30 +162,109 @@ fn large_entry_reaches_many_blocked_consumer_groups_within_the_memory() {
     assert_within_memory(&cluster);
 }
 
-/// Each of the fields would copy the value twice.
-#[test]
-fn index_that_would_take_gigabytes_refuses_searches_until_its_document_is_deleted() {
-    let mut cluster = small(Cluster::of(Engine::Raft, 1));
-    let mut create = redis::cmd("FT.CREATE");
-    create.arg(&["index", "SCHEMA"]);
-    (0..1000).for_each(|n| _ = create.arg(&["text", "AS", &format!("f{n}"), "TAG", "SORTABLE"]));
-    create.exec(&mut cluster.connect(0)).unwrap();
-    ask::<()>(&cluster, 0, &["HSET", "small", "text", "x"]);
-    let count = |cluster: &Cluster| {
-        let mut connection = cluster.connect(0);
-        connection.set_read_timeout(None).unwrap();
-        let search = redis::cmd("FT.SEARCH").arg(&["index", "*", "LIMIT", "0", "0"]).clone();
-        search.query::<(u64,)>(&mut connection).map_err(|it| it.code().map(String::from))
-    };
+fn count(cluster: &Cluster, index: &str) -> Result<u64, Option<String>> {
     let mut connection = cluster.connect(0);
     connection.set_read_timeout(None).unwrap();
-    // Indexing may outlast the write's deadline.
-    _ = redis::Cmd::hset("huge", "text", "x".repeat(3 << 20)).exec(&mut connection);
-    let is_refused = |cluster: &Cluster| (count(cluster) == Err(Some("OOM".into()))).then_some(());
-    wait_until("a refusal", || is_refused(&cluster));
+    let search = redis::cmd("FT.SEARCH").arg(&[index, "*", "LIMIT", "0", "0"]).clone();
+    search.query::<(u64,)>(&mut connection).map(|it| it.0).map_err(|it| it.code().map(String::from))
+}
+
+/// Runs a write whose indexing may outlast its deadline, and sees the index refuse searches, also after a restart.
+fn stalls_index(cluster: &mut Cluster, write: &redis::Pipeline) {
+    let mut connection = cluster.connect(0);
+    connection.set_read_timeout(None).unwrap();
+    _ = write.exec(&mut connection);
+    let is_refused =
+        |cluster: &Cluster| (count(cluster, "index") == Err(Some("OOM".into()))).then_some(());
+    wait_until("a refusal", || is_refused(cluster));
+    restart(cluster);
+    wait_until("a refusal", || is_refused(cluster));
+    assert_within_memory(cluster);
+}
+
+/// Each of the fields would copy a value twice.
+fn create_wide_index(cluster: &Cluster) {
+    let mut create = redis::cmd("FT.CREATE");
+    create.arg(&["index", "SCHEMA"]);
+    (0..1000).for_each(|n| {
+        _ = create.arg(&["text", "AS", &format!("f{n}"), "TAG", "SORTABLE", "NOINDEX"])
+    });
+    create.exec(&mut cluster.connect(0)).unwrap();
+    ask::<()>(cluster, 0, &["HSET", "small", "text", "x"]);
+}
+
+fn refuses_searches_until_the_documents_are_deleted(mut cluster: Cluster, keys: &[&str]) {
+    create_wide_index(&cluster);
+    let mut write = redis::pipe();
+    keys.iter().for_each(|key| _ = write.hset(key, "text", "x".repeat(3 << 20)));
+    stalls_index(&mut cluster, write.atomic());
+    ask::<()>(&cluster, 0, &[&["DEL"], keys].concat());
+    assert_eq!(count(&cluster, "index"), Ok(1));
+}
+
+#[test]
+fn index_that_would_take_gigabytes_refuses_searches_until_its_document_is_deleted() {
+    refuses_searches_until_the_documents_are_deleted(
+        small(Cluster::of(Engine::Raft, 1)),
+        &["huge"],
+    );
+}
+
+#[test]
+fn index_stays_within_the_memory_of_a_node_with_values_on_disk() {
+    let cluster = Cluster::of(Engine::Paxos, 1).with_values_on_disk(MEMORY_BYTES).ready();
+    // The node's announcement precedes any later write.
+    crate::growth::await_level(cluster.debug(0));
+    refuses_searches_until_the_documents_are_deleted(cluster, &["huge"]);
+}
+
+#[test]
+fn indexes_of_three_groups_share_the_memory_of_their_node() {
+    let cluster = small(Cluster::of(Engine::Raft, 1).sharded(3, 12));
+    refuses_searches_until_the_documents_are_deleted(
+        cluster,
+        &["a", "b", "c", "d", "e", "f", "g", "h"],
+    );
+}
+
+#[test]
+fn json_paths_that_select_millions_of_values_stay_within_the_memory() {
+    let mut cluster = small(Cluster::of(Engine::Raft, 1));
+    let array = |count: usize| format!("[{}1]", "1,".repeat(count - 1));
+    let repeated = format!("$.texts[{}0]", "0,".repeat(1999));
+    let create = [
+        "FT.CREATE",
+        "index",
+        "ON",
+        "JSON",
+        "SCHEMA",
+        &repeated,
+        "AS",
+        "t",
+        "TAG",
+        "SORTABLE",
+        "NOINDEX",
+    ];
+    ask::<()>(&cluster, 0, &create);
+    let many = ["FT.CREATE", "many", "ON", "JSON", "SCHEMA", "$.many[*]", "AS", "n", "NUMERIC"];
+    ask::<()>(&cluster, 0, &many);
+    ask::<()>(
+        &cluster,
+        0,
+        &["JSON.SET", "many", "$", &format!(r#"{{"many":{}}}"#, array(6_000_000))],
+    );
+    assert!(ask::<String>(&cluster, 0, &["JSON.GET", "many", "$.many[*]"]) == array(6_000_000));
+    for command in ["JSON.DEL", "JSON.CLEAR", "JSON.TYPE"] {
+        let refusal = redis::cmd(command).arg(&["many", "$.many[*]"]).exec(&mut cluster.connect(0));
+        assert!(format!("{refusal:?}").contains("selects more than"), "{refusal:?}");
+    }
+    assert_eq!(ask::<u64>(&cluster, 0, &["JSON.DEL", "many", "$.many[0:1048576]"]), 1 << 20);
+    let texts = format!(r#"{{"texts":["{}"]}}"#, "x".repeat(1 << 20));
+    ask::<()>(&cluster, 0, &["JSON.SET", "texts", "$", &texts]);
+    let search = ["index", "*", "RETURN", "1", "t", "DIALECT", "3"];
+    let refusal = redis::cmd("FT.SEARCH").arg(&search).exec(&mut cluster.connect(0));
+    assert!(format!("{refusal:?}").contains("size of the results"), "{refusal:?}");
     restart(&mut cluster);
-    wait_until("a refusal", || is_refused(&cluster));
+    wait_until("the indexes", || (count(&cluster, "index") == Ok(2)).then_some(()));
     assert_within_memory(&cluster);
-    ask::<()>(&cluster, 0, &["DEL", "huge"]);
-    assert_eq!(count(&cluster), Ok((1,)));
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::NodeId;
-use quorate_redis::Capacity;
+use quorate_redis::{Capacity, IndexCapacity, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::shards::Command;
@@ -15,16 +15,23 @@ const CHANGE_BYTES_MIN: u64 = 1 << 20;
 /// What a node announces of its memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
-    /// The data that fits beside its indexes and its other replicas. Replicas differ in the size of their indexes, so only they can
-    /// count those.
+    /// The data and the indexes that fit beside its other replicas. If it keeps its values on disk, the indexes alone.
     pub bytes: u64,
-    /// The data and the indexes that fit together.
-    pub with_indexes: u64,
+    /// The size of its indexes. Replicas differ in that, so only they can tell.
+    pub index_bytes: u64,
     /// The replicas that share the memory, with this one.
     pub groups: u64,
+    /// Whether it keeps its values on disk.
+    pub is_on_disk: bool,
 }
 
-/// What the nodes have announced. A node that keeps its values on disk has no figure. Requires feature level 14.
+impl Memory {
+    fn beside_indexes(&self) -> u64 {
+        self.bytes.saturating_sub(self.index_bytes)
+    }
+}
+
+/// What the nodes have announced. Requires feature level 14.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Capacities {
     nodes: BTreeMap<NodeId, Memory>,
@@ -33,11 +40,27 @@ pub(crate) struct Capacities {
 }
 
 impl Capacities {
-    pub(crate) fn of_group(&self) -> Option<Capacity> {
-        let bytes = self.nodes.values().map(|it| it.bytes).min()?;
+    fn of_kind(&self, is_on_disk: bool) -> impl Iterator<Item = &Memory> {
+        self.nodes.values().filter(move |it| it.is_on_disk == is_on_disk)
+    }
+
+    fn of_data(&self) -> Option<Capacity> {
+        let bytes = self.of_kind(false).map(Memory::beside_indexes).min()?;
+        let groups = self.of_kind(false).map(|it| it.groups).max()?;
+        Some(Capacity { bytes, groups, data_bytes: self.data_bytes })
+    }
+
+    fn of_indexes(&self) -> Option<IndexCapacity> {
+        let [with_data, alone] = [false, true].map(|it| self.of_kind(it).map(|it| it.bytes).min());
         let groups = self.nodes.values().map(|it| it.groups).max()?;
-        let with_indexes = self.nodes.values().map(|it| it.with_indexes).min()?;
-        Some(Capacity { bytes, with_indexes, groups, data_bytes: self.data_bytes })
+        let index_bytes = self.nodes.values().map(|it| it.index_bytes).max()?;
+        Some(IndexCapacity { with_data, alone, groups, index_bytes })
+    }
+
+    /// Tells a store the group's capacities.
+    pub(crate) fn bound(&self, store: &mut Store) {
+        store.set_capacity(self.of_data());
+        store.set_index_capacity(self.of_indexes());
     }
 
     /// Returns a member's announcement, if one is due. With `is_needed`, it repeats its figure.
@@ -54,9 +77,9 @@ impl Capacities {
                     known.abs_diff(now) <= CHANGE_BYTES_MIN.max(known / CHANGE_PART)
                 };
                 !is_needed
-                    && known.groups == now.groups
+                    && (known.groups, known.is_on_disk) == (now.groups, now.is_on_disk)
                     && is_near(known.bytes, now.bytes)
-                    && is_near(known.with_indexes, now.with_indexes)
+                    && is_near(known.beside_indexes(), now.beside_indexes())
             }
             None => known == capacity,
         };
@@ -91,7 +114,7 @@ mod tests {
     use super::*;
 
     fn alone(bytes: u64) -> Memory {
-        Memory { bytes, with_indexes: bytes, groups: 1 }
+        Memory { bytes, index_bytes: 0, groups: 1, is_on_disk: false }
     }
 
     /// Lets these members announce their MiB until all is said. Returns the number of announcements, and the capacity in MiB.
@@ -104,7 +127,7 @@ mod tests {
                 count += 1;
             }
         }
-        (count, all.of_group().map(|capacity| capacity.bytes >> 20))
+        (count, all.of_data().map(|capacity| capacity.bytes >> 20))
     }
 
     #[test]

@@ -176,7 +176,9 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         &mut self,
         charge: impl FnOnce(u64) -> Option<NodeCapacity>,
     ) -> bool {
-        let capacity = self.replica.cold_values().and_then(|it| charge(it.resident_bytes()));
+        let is_on_disk = self.memory.is_on_disk;
+        let capacity = (self.replica.cold_values())
+            .and_then(|it| charge(if is_on_disk { it.fixed_bytes() } else { it.resident_bytes() }));
         std::mem::replace(&mut self.memory.capacity, capacity) != capacity
     }
 

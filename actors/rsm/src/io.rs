@@ -32,7 +32,7 @@ pub enum Inbound<M: ReplicatedMachine, A> {
     Install(Box<Restored<M>>),
     /// The journal has free space, or lacks it.
     Room(Room),
-    /// The node has more or less memory for the machine than before.
+    /// The node has more or less memory for the machine than before, or the machine's chores have taken some.
     CapacityChanged,
     /// Propose this feature level, if it is higher than the group's.
     Raise(FeatureLevel),

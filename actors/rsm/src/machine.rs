@@ -127,6 +127,9 @@ pub trait ColdValues<C, R> {
     /// An estimate of the memory that the state takes.
     fn resident_bytes(&self) -> u64;
 
+    /// The part of that memory which never goes to disk.
+    fn fixed_bytes(&self) -> u64;
+
     /// The part of that memory which only a checkpoint can free.
     fn unpaged_bytes(&self) -> u64;
 
@@ -160,7 +163,8 @@ pub struct NodeMemory {
 /// The memory that a node has for a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCapacity {
-    /// The [resident bytes](ColdValues::resident_bytes) that fit beside its other replicas.
+    /// The [resident bytes](ColdValues::resident_bytes) that fit beside its other replicas. If it keeps values on disk, only
+    /// the [fixed](ColdValues::fixed_bytes) ones count.
     pub bytes: u64,
     /// The replicas that share the memory, with this one.
     pub groups: u64,

@@ -40,18 +40,31 @@ pub(crate) enum Operand {
 }
 
 impl Operand {
-    fn values<'a>(&'a self, node: Node<'a>, walk: &Walk<'a>) -> Result<Vec<Node<'a>>, Error> {
-        match self {
-            Operand::Literal(text) => walk.spend(text.len()).map(|()| vec![Node::of(text)]),
-            Operand::Relative(steps) => walk.select(steps, node),
-            Operand::Absolute(steps) => walk.select(steps, walk.root),
-        }
+    /// The number of its values, and the last of them.
+    fn values<'a>(
+        &'a self,
+        node: Node<'a>,
+        walk: &Walk<'a>,
+    ) -> Result<(usize, Option<Node<'a>>), Error> {
+        let (steps, from) = match self {
+            Operand::Literal(text) => {
+                return walk.spend(text.len()).map(|()| (1, Some(Node::of(text))));
+            }
+            Operand::Relative(steps) => (steps, node),
+            Operand::Absolute(steps) => (steps, walk.root),
+        };
+        let mut found = (0, None);
+        walk.visit(steps, from, &mut |node| {
+            found = (found.0 + 1, Some(node));
+            Ok(())
+        })?;
+        Ok(found)
     }
 
     /// Its value, if it has exactly one.
     fn value<'a>(&'a self, node: Node<'a>, walk: &Walk<'a>) -> Result<Option<Node<'a>>, Error> {
-        let values = self.values(node, walk)?;
-        let only = values.first().copied().filter(|_| values.len() == 1);
+        let (count, last) = self.values(node, walk)?;
+        let only = last.filter(|_| count == 1);
         walk.spend(only.map_or(0, Node::bytes)).map(|()| only)
     }
 }
@@ -69,7 +82,7 @@ impl Filter {
             Filter::Any(all) => finds(all, true)?,
             Filter::All(all) => !finds(all, false)?,
             Filter::Not(filter) => !filter.holds(node, walk)?,
-            Filter::Exists(operand) => !operand.values(node, walk)?.is_empty(),
+            Filter::Exists(operand) => operand.values(node, walk)?.0 > 0,
             Filter::Compare(one, wanted, other) => both(one, other)?.is_some_and(|(one, other)| {
                 let order = one.compare(other).or_else(|| one.is_same(other).then_some(Equal));
                 order.is_some_and(|order| wanted.contains(&order))

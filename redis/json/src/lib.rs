@@ -62,4 +62,7 @@ pub enum Error {
     /// The path visits the document too often.
     #[error("ERR the JSON path takes too many steps: use fewer `..` and filters")]
     TooManySteps,
+    /// The path selects more values than a command may hold.
+    #[error("ERR the JSON path selects more than {0} values: use a slice such as [0:{0}]")]
+    TooManyValues(usize),
 }

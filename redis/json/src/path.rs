@@ -35,15 +35,32 @@ pub struct Path {
 }
 
 /// The steps that the paths of one command have taken.
-#[derive(Debug, Default)]
-pub struct Work(Cell<usize>);
+#[derive(Debug)]
+pub struct Work {
+    steps: Cell<usize>,
+    kept_max: usize,
+}
 
-impl Work {
-    /// Whether a path has failed for lack of steps.
-    pub fn is_spent(&self) -> bool {
-        self.0.get() > STEPS_MAX
+impl Default for Work {
+    fn default() -> Work {
+        Work::keeping(usize::MAX)
     }
 }
+
+impl Work {
+    /// No work so far. [`Path::select`] returns at most this many values.
+    pub fn keeping(kept_max: usize) -> Work {
+        Work { steps: Cell::new(0), kept_max }
+    }
+
+    /// Whether a path has failed for lack of steps.
+    pub fn is_spent(&self) -> bool {
+        self.steps.get() > STEPS_MAX
+    }
+}
+
+/// Takes a selected value. An error ends the selection.
+pub(crate) type Take<'t, 'a> = &'t mut dyn FnMut(Node<'a>) -> Result<(), Error>;
 
 /// The root of a selection, and the work so far.
 pub(crate) struct Walk<'a> {
@@ -57,14 +74,38 @@ impl<'a> Walk<'a> {
         (self.steps.get() <= STEPS_MAX).then_some(()).ok_or(Error::TooManySteps)
     }
 
-    pub(crate) fn select(&self, steps: &[Step], from: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
-        steps.iter().try_fold(vec![from], |nodes, step| {
-            let mut found = vec![];
-            nodes.into_iter().try_for_each(|node| self.step(step, node, &mut found)).map(|()| found)
-        })
+    pub(crate) fn visit(
+        &self,
+        steps: &[Step],
+        from: Node<'a>,
+        take: Take<'_, 'a>,
+    ) -> Result<(), Error> {
+        self.follow(steps, &mut vec![0; steps.len()], from, take)
     }
 
-    fn step(&self, step: &Step, node: Node<'a>, found: &mut Vec<Node<'a>>) -> Result<(), Error> {
+    /// It goes depth first, and so keeps no values. `counts` has the number that each step has selected.
+    fn follow(
+        &self,
+        steps: &[Step],
+        counts: &mut [usize],
+        node: Node<'a>,
+        take: Take<'_, 'a>,
+    ) -> Result<(), Error> {
+        match steps.split_first().zip(counts.split_first_mut()) {
+            Some(((step, steps), (count, counts))) => {
+                self.step(step, node, count, &mut |it| self.follow(steps, counts, it, take))
+            }
+            None => take(node),
+        }
+    }
+
+    fn step(
+        &self,
+        step: &Step,
+        node: Node<'a>,
+        count: &mut usize,
+        take: Take<'_, 'a>,
+    ) -> Result<(), Error> {
         let is_branch = node.branch().is_some();
         let bytes = if is_branch { LOOKUP_BYTES } else { node.bytes() };
         self.spend(bytes)?;
@@ -74,7 +115,11 @@ impl<'a> Walk<'a> {
         {
             self.spend(CHILD_BYTES * node.length())?;
         }
-        let before = found.len();
+        let before = *count;
+        let mut found = |node| {
+            *count += 1;
+            take(node)
+        };
         let elements = |most: usize| {
             let elements = node.first_elements(most);
             self.spend(if is_branch { 0 } else { CHILD_BYTES * elements.count() })
@@ -83,7 +128,7 @@ impl<'a> Walk<'a> {
         match step {
             Step::Names(heads) => {
                 self.spend((heads.len() - 1) * bytes)?;
-                found.extend(heads.iter().filter_map(|head| node.member(head)));
+                heads.iter().filter_map(|head| node.member(head)).try_for_each(found)?;
             }
             Step::Indexes(indexes) => {
                 let count = |at: &i64| usize::try_from(*at).map_or(usize::MAX, |at| at + 1);
@@ -91,7 +136,10 @@ impl<'a> Walk<'a> {
                 let place = |at: &i64| {
                     usize::try_from(if *at < 0 { at + elements.count() as i64 } else { *at })
                 };
-                found.extend(indexes.iter().filter_map(|at| elements.get(place(at).ok()?)));
+                indexes
+                    .iter()
+                    .filter_map(|at| elements.get(place(at).ok()?))
+                    .try_for_each(found)?;
             }
             Step::Slice(from, to, stride) => {
                 let elements = elements(usize::MAX)?;
@@ -99,31 +147,36 @@ impl<'a> Walk<'a> {
                 let place = |at: i64| (if at < 0 { at + len } else { at }).clamp(0, len) as usize;
                 let range = place(from.unwrap_or(0))..place(to.unwrap_or(len));
                 match *stride {
-                    1 => found.extend(elements.range(range)),
-                    stride => found.extend(range.step_by(stride).filter_map(|at| elements.get(at))),
+                    1 => elements.range(range).try_for_each(found)?,
+                    stride => range
+                        .step_by(stride)
+                        .filter_map(|at| elements.get(at))
+                        .try_for_each(found)?,
                 }
             }
-            Step::All => found.extend(node.children()),
+            Step::All => node.children().try_for_each(found)?,
             Step::Descent if node.depth() < DEPTH_MAX => {
-                found.push(node);
+                found(node)?;
                 let is_nested = |it: &Node<'_>| matches!(it.kind(), Type::Array | Type::Object);
                 return node
                     .children()
                     .filter(is_nested)
-                    .try_for_each(|it| self.step(step, it, found));
+                    .try_for_each(|it| self.step(step, it, count, take));
             }
             Step::Descent => {}
             Step::Filter(filter) => {
                 for child in node.children() {
                     self.spend(2 * CHILD_BYTES)?;
-                    found.extend(filter.holds(child, self)?.then_some(child));
+                    if filter.holds(child, self)? {
+                        found(child)?;
+                    }
                 }
             }
         }
-        self.spend(if found.len() > MATCHES_MAX {
+        self.spend(if *count > MATCHES_MAX {
             usize::MAX
         } else {
-            CHILD_BYTES / 2 * (found.len() - before)
+            CHILD_BYTES / 2 * (*count - before)
         })
     }
 }
@@ -188,12 +241,37 @@ impl Path {
     /// The values that it selects, in the order of Redis.
     ///
     /// # Errors
-    /// That takes too much work, with what the command has done before.
+    /// That takes too much work, with what the command has done before, or they are too many to keep.
     pub fn select<'a>(&self, root: Node<'a>, work: &Work) -> Result<Vec<Node<'a>>, Error> {
-        let walk = Walk { root, steps: work.0.clone() };
-        let selected = walk.select(&self.steps, root);
-        work.0.set(walk.steps.get());
-        selected
+        let mut nodes = vec![];
+        self.walk(root, work, &mut |node| {
+            nodes.push(node);
+            (nodes.len() <= work.kept_max).then_some(()).ok_or(Error::TooManyValues(work.kept_max))
+        })?;
+        Ok(nodes)
+    }
+
+    /// Passes those values on, one at a time.
+    ///
+    /// # Errors
+    /// That takes too much work. Some may have been passed on by then.
+    pub fn visit<'a>(
+        &self,
+        root: Node<'a>,
+        work: &Work,
+        take: &mut dyn FnMut(Node<'a>),
+    ) -> Result<(), Error> {
+        self.walk(root, work, &mut |node| {
+            take(node);
+            Ok(())
+        })
+    }
+
+    fn walk<'a>(&self, root: Node<'a>, work: &Work, take: Take<'_, 'a>) -> Result<(), Error> {
+        let walk = Walk { root, steps: work.steps.clone() };
+        let result = walk.visit(&self.steps, root, take);
+        work.steps.set(walk.steps.get());
+        result
     }
 }
 

@@ -1,13 +1,12 @@
 //! Takes the values of fields from a hash or a JSON document.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
-use quorate_json::{Node, Number, Type, Work};
+use quorate_json::{Node, Number, Path, Type, Work};
 
 use crate::{
     arguments::number,
     cell::Cell,
+    limits::RESULT_BYTES_MAX,
     schema::{Field, Kind, Place},
     text::folded,
     vectors::VectorShape,
@@ -25,11 +24,11 @@ pub trait Document {
     fn fields(&self) -> Vec<(&[u8], &[u8])>;
 }
 
-/// What a document has for one field of its index.
-pub(crate) enum Values<'a> {
-    Texts(Vec<Cow<'a, [u8]>>),
-    /// Numbers, points or vectors.
-    Numbers(Vec<Vec<f64>>),
+/// One of the values that a document has for a field of its index.
+pub(crate) enum Value<'a> {
+    Text(&'a [u8]),
+    /// A number, a point or a vector.
+    Numbers(&'a [f64]),
 }
 
 /// A value does not have the type of its field, or takes too long to find, so its document is not indexed.
@@ -42,12 +41,18 @@ pub(crate) fn point(text: &[u8]) -> Option<[f64; 2]> {
     (longitude.abs() <= 180.0 && latitude.abs() <= 85.051_128_78).then_some([latitude, longitude])
 }
 
-/// It finds nothing once the work is spent, so callers check that. A path to one place costs at most a pass over the document.
-fn select<'a>(place: &Place, document: &'a dyn Document, work: &Work) -> Vec<Node<'a>> {
-    let Some((path, root)) = place.path.as_ref().zip(document.json()) else { return vec![] };
-    let select = |work| path.select(root, work).ok();
-    let own = Work::default();
-    path.is_static().then(|| select(&own)).flatten().or_else(|| select(work)).unwrap_or_default()
+/// It stops once the work is spent, so callers check that. A path to one place costs at most a pass over the document.
+fn select<'a>(
+    place: &Place,
+    document: &'a dyn Document,
+    work: &Work,
+    take: &mut dyn FnMut(Node<'a>),
+) {
+    let Some((path, root)) = place.path.as_ref().zip(document.json()) else { return };
+    match path.is_static().then(|| path.select(root, &Work::default())) {
+        Some(Ok(only)) => only.into_iter().for_each(take),
+        _ => _ = path.visit(root, work, take),
+    }
 }
 
 fn vector(shape: &VectorShape, node: Node<'_>) -> Option<Vec<f64>> {
@@ -56,46 +61,52 @@ fn vector(shape: &VectorShape, node: Node<'_>) -> Option<Vec<f64>> {
     (node.kind() == Type::Array && numbers.len() == shape.dimensions).then_some(numbers)
 }
 
-fn all<T>(values: impl Iterator<Item = Option<T>>) -> Result<Vec<T>, Misfit> {
-    values.collect::<Option<_>>().ok_or(Misfit)
+/// Passes on a JSON value, if it has the type of its field.
+fn convert(kind: &Kind, node: Node<'_>, take: &mut dyn FnMut(Value<'_>)) -> Option<()> {
+    match kind {
+        _ if node.kind() == Type::Null => {}
+        Kind::Tag(_) if node.kind() == Type::Boolean => take(Value::Text(&node.text())),
+        Kind::Text(_) | Kind::Tag(_) | Kind::Shape => take(Value::Text(&node.string()?)),
+        Kind::Number => take(Value::Numbers(&[node.number()?.to_f64()])),
+        Kind::Point => take(Value::Numbers(&point(&node.string()?)?)),
+        Kind::Vector(shape) => take(Value::Numbers(&vector(shape, node)?)),
+    }
+    Some(())
 }
 
-/// Returns the values of a field, or `None` if the document lacks it.
-pub(crate) fn values<'a>(
+/// Passes on the values of a field one at a time, since a path may select millions. Returns whether the document has the field.
+pub(crate) fn values(
     field: &Field,
-    document: &'a dyn Document,
+    document: &dyn Document,
     work: &Work,
-) -> Result<Option<Values<'a>>, Misfit> {
+    take: &mut dyn FnMut(Value<'_>),
+) -> Result<bool, Misfit> {
     if field.place.path.is_none() {
-        let Some(text) = document.field(&field.place.text) else { return Ok(None) };
-        let numbers = match &field.kind {
-            Kind::Text(_) | Kind::Tag(_) | Kind::Shape => {
-                return Ok(Some(Values::Texts(vec![text.into()])));
-            }
-            Kind::Number => number(text).map(|it| vec![it]),
-            Kind::Point => point(text).map(Vec::from),
-            Kind::Vector(shape) => shape.decode(text).ok(),
-        };
-        return Ok(Some(Values::Numbers(vec![numbers.ok_or(Misfit)?])));
-    }
-    let mut nodes = select(&field.place, document, work);
-    match nodes[..] {
-        [] => return Ok(None),
-        [only] if only.kind() == Type::Array && !matches!(field.kind, Kind::Vector(_)) => {
-            nodes = only.children().collect()
+        let Some(text) = document.field(&field.place.text) else { return Ok(false) };
+        match &field.kind {
+            Kind::Text(_) | Kind::Tag(_) | Kind::Shape => take(Value::Text(text)),
+            Kind::Number => take(Value::Numbers(&[number(text).ok_or(Misfit)?])),
+            Kind::Point => take(Value::Numbers(&point(text).ok_or(Misfit)?)),
+            Kind::Vector(shape) => take(Value::Numbers(&shape.decode(text).or(Err(Misfit))?)),
         }
-        _ => {}
+        return Ok(true);
     }
-    let nodes = nodes.into_iter().filter(|it| it.kind() != Type::Null);
-    let tag =
-        |node: Node<'a>| node.string().or((node.kind() == Type::Boolean).then(|| node.text()));
-    Ok(Some(match &field.kind {
-        Kind::Text(_) | Kind::Shape => Values::Texts(all(nodes.map(Node::string))?),
-        Kind::Tag(_) => Values::Texts(all(nodes.map(tag))?),
-        Kind::Number => Values::Numbers(all(nodes.map(|it| Some(vec![it.number()?.to_f64()])))?),
-        Kind::Point => Values::Numbers(all(nodes.map(|it| point(&it.string()?).map(Vec::from)))?),
-        Kind::Vector(shape) => Values::Numbers(all(nodes.map(|it| vector(shape, it)))?),
-    }))
+    let (mut only, mut count, mut fits) = (None, 0, true);
+    let mut pass = |node| fits = fits && convert(&field.kind, node, take).is_some();
+    select(&field.place, document, work, &mut |node| {
+        count += 1;
+        match count {
+            1 => only = Some(node),
+            _ => only.take().into_iter().chain([node]).for_each(&mut pass),
+        }
+    });
+    match only {
+        Some(only) if only.kind() == Type::Array && !matches!(field.kind, Kind::Vector(_)) => {
+            only.children().for_each(pass)
+        }
+        only => only.into_iter().for_each(pass),
+    }
+    (fits && !work.is_spent()).then_some(count > 0).ok_or(Misfit)
 }
 
 /// The text by which a field sorts.
@@ -117,11 +128,20 @@ pub(crate) fn cell(
     if place.path.is_none() {
         return document.field(&place.text).map(Cell::of_text);
     }
-    let nodes = select(place, document, work);
-    let first = *nodes.first()?;
+    let (mut first, mut all) = (None, vec![]);
+    select(place, document, work, &mut |node| {
+        // The caller refuses a longer result.
+        if gives_all && all.len() <= RESULT_BYTES_MAX {
+            all.push(if first.is_none() { b'[' } else { b',' });
+            node.put_text(&mut all);
+        }
+        first.get_or_insert(node);
+    });
+    let is_static = place.path.as_ref().is_some_and(Path::is_static);
+    let first = first.filter(|_| is_static || !work.is_spent())?;
     if gives_all {
-        let texts = Vec::from_iter(nodes.iter().map(|it| it.text())).join(&b',');
-        return Some(Cell::Text([b"[", &texts[..], b"]"].concat().into()));
+        all.push(b']');
+        return Some(Cell::Text(all.into()));
     }
     Some(match (first.kind(), first.number()) {
         (_, Some(Number::Integer(whole))) if whole.unsigned_abs() >> f64::MANTISSA_DIGITS > 0 => {

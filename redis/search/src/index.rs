@@ -18,7 +18,7 @@ use crate::{
     Document, Error, Schema,
     cell::Cell,
     columns::{Numbers, Terms, at},
-    document::{self, Misfit, Values, sort_text},
+    document::{self, Misfit, Value, sort_text},
     limits::{RECENT_BYTES_MAX, RECENT_MAX},
     schema::{Field, Kind, Place},
     text::{folded, words},
@@ -92,19 +92,19 @@ fn passes_filter(schema: &Schema, key: &[u8], document: &dyn Document, work: &Wo
         .is_none_or(|(_, filter)| filter.evaluate(&value).is_ok_and(|it| it.is_true()))
 }
 
-/// The values of a document's fields. `None` if the filter leaves it out.
-type Fields<'a> = Option<Result<Vec<Option<Values<'a>>>, Misfit>>;
-
-/// Returns a document's score and values.
-fn read<'a>(schema: &Schema, key: &[u8], document: &'a dyn Document) -> (Option<f64>, Fields<'a>) {
-    let work = &Work::default();
+/// Returns a document's score, and whether the filter lets it in.
+fn admission(
+    schema: &Schema,
+    key: &[u8],
+    document: &dyn Document,
+    work: &Work,
+) -> (Option<f64>, Result<bool, Misfit>) {
     let score = schema
         .score_field
         .as_ref()
         .and_then(|it| document::cell(it, document, false, work)?.number());
-    let values = || schema.fields.iter().map(|it| document::values(it, document, work)).collect();
-    let values = passes_filter(schema, key, document, work).then(values);
-    (score, if work.is_spent() { Some(Err(Misfit)) } else { values })
+    let passes = passes_filter(schema, key, document, work);
+    (score, if work.is_spent() { Err(Misfit) } else { Ok(passes) })
 }
 
 impl Column {
@@ -119,62 +119,50 @@ impl Column {
         }
     }
 
-    /// Returns the memory that the values take beside the dictionary. It gives up once they and their new terms exceed `room`.
+    /// Adds a value of a document. Returns the memory that it takes beside the dictionary, and gives up once that and its new
+    /// terms exceed `room`.
     fn add(
         &mut self,
         id: u32,
         (field, schema): (&Field, &Schema),
-        values: Option<Values<'_>>,
+        (value, is_first): (Value<'_>, bool),
         room: u64,
     ) -> u64 {
-        let texts = match (values, &mut self.vectors) {
-            (None, _) => {
-                self.missing.extend(field.has("INDEXMISSING").then_some(id));
-                return 0;
-            }
-            (Some(Values::Numbers(all)), Some(vectors)) => {
-                return all.iter().map(|it| vectors.add(id, it)).sum();
-            }
-            (Some(Values::Numbers(all)), None) => {
-                return all.iter().map(|it| self.numbers.add(id, it)).sum();
-            }
-            (Some(Values::Texts(texts)), _) => texts,
+        let text = match (value, &mut self.vectors) {
+            (Value::Numbers(vector), Some(vectors)) => return vectors.add(id, vector),
+            (Value::Numbers(numbers), None) => return self.numbers.add(id, numbers),
+            (Value::Text(text), _) => text,
         };
         let (mut bytes, takes_empty) = (0, field.has("INDEXEMPTY"));
-        if let Some(first) = texts.first().filter(|_| field.has("SORTABLE")) {
-            *at(&mut self.sort_texts, id) = Some(sort_text(field, first));
-            bytes += 2 * PLACE_BYTES + first.len() as u64;
+        if is_first && field.has("SORTABLE") {
+            *at(&mut self.sort_texts, id) = Some(sort_text(field, text));
+            bytes += 2 * PLACE_BYTES + text.len() as u64;
         }
         let bytes_max = room.saturating_add(self.terms.bytes);
         let mut add = |term: Option<&[u8]>| {
             bytes += self.terms.add(id, term);
             bytes + self.terms.bytes <= bytes_max
         };
-        for (number, text) in texts.iter().enumerate().filter(|_| !field.has("NOINDEX")) {
-            let fits = match field.kind {
-                Kind::Tag(separator) => {
-                    let tags = text.split(|it| Some(*it) == separator);
-                    let tags =
-                        tags.map(|it| if separator.is_some() { it.trim_ascii() } else { it });
-                    tags.filter(|it| takes_empty || !it.is_empty()).all(|tag| {
-                        match field.has("CASESENSITIVE") {
-                            true => add(Some(tag)),
-                            false => add(Some(&folded(tag))),
-                        }
-                    })
-                }
-                Kind::Text(_) => {
-                    let mut words = words(text).filter(|it| !schema.stopwords.contains(it));
-                    (number == 0 || add(None))
-                        && (!takes_empty || !text.is_empty() || add(Some(&[])))
-                        && words.all(|it| add(Some(&it)))
-                }
-                _ => true,
-            };
-            if !fits {
-                break;
+        _ = match field.kind {
+            _ if field.has("NOINDEX") => true,
+            Kind::Tag(separator) => {
+                let tags = text.split(|it| Some(*it) == separator);
+                let tags = tags.map(|it| if separator.is_some() { it.trim_ascii() } else { it });
+                tags.filter(|it| takes_empty || !it.is_empty()).all(|tag| {
+                    match field.has("CASESENSITIVE") {
+                        true => add(Some(tag)),
+                        false => add(Some(&folded(tag))),
+                    }
+                })
             }
-        }
+            Kind::Text(_) => {
+                let mut words = words(text).filter(|it| !schema.stopwords.contains(it));
+                (is_first || add(None))
+                    && (!takes_empty || !text.is_empty() || add(Some(&[])))
+                    && words.all(|it| add(Some(&it)))
+            }
+            _ => true,
+        };
         bytes
     }
 
@@ -220,7 +208,34 @@ impl Index {
 
     /// Whether searches would find a document, if the index had room for it.
     pub fn takes(&self, key: &[u8], document: &dyn Document) -> bool {
-        matches!(read(&self.schema, key, document), (_, Some(Ok(_))))
+        let work = &Work::default();
+        let fits = |field| document::values(field, document, work, &mut |_| {}).is_ok();
+        matches!(admission(&self.schema, key, document, work).1, Ok(true))
+            && self.schema.fields.iter().all(fits)
+    }
+
+    /// Adds a document's values to the columns, until they and their new terms exceed `room`. Returns their memory beside the
+    /// dictionaries. It checks the remaining values too, so that a misfit is one whatever the room.
+    fn add_values(
+        &mut self,
+        id: u32,
+        document: &dyn Document,
+        work: &Work,
+        room: u64,
+    ) -> Result<u64, Misfit> {
+        let (schema, mut bytes, mut room) = (&*self.schema, 0, Some(room));
+        for (column, field) in self.columns.iter_mut().zip(&schema.fields) {
+            let mut is_first = true;
+            let has_field = document::values(field, document, work, &mut |value| {
+                let Some(left) = room else { return };
+                let dictionary = column.terms.bytes;
+                let added = column.add(id, (field, schema), (value, is_first), left);
+                room = left.checked_sub(added + column.terms.bytes - dictionary);
+                (bytes, is_first) = (bytes + added, false);
+            })?;
+            column.missing.extend((!has_field && field.has("INDEXMISSING")).then_some(id));
+        }
+        Ok(bytes)
     }
 
     /// Adds a key that it lacks. The caller gives the `deadlines` their meaning.
@@ -238,26 +253,23 @@ impl Index {
         let id = self.free.pop().unwrap_or(self.versions.len() as u32);
         let mut bytes =
             DOCUMENT_BYTES + key.len() as u64 + PLACE_BYTES * schema.fields.len() as u64;
-        let mut total = self.bytes() + bytes;
-        let (score, values) = read(&schema, key, document);
+        let (room, work) = (bytes_max.saturating_sub(self.bytes() + bytes), &Work::default());
+        let (score, passes) = admission(&schema, key, document, work);
+        let added =
+            passes.and_then(|it| it.then(|| self.add_values(id, document, work, room)).transpose());
         // A key that is left out gets an id too, since it may pass once one of its fields has expired.
-        match values {
-            Some(Ok(values)) => {
-                for ((column, field), values) in
-                    self.columns.iter_mut().zip(&schema.fields).zip(values)
-                {
-                    let Some(room) = bytes_max.checked_sub(total) else { break };
-                    let dictionary = column.terms.bytes;
-                    let added = column.add(id, (field, &schema), values, room);
-                    bytes += added;
-                    total += added + column.terms.bytes - dictionary;
-                }
+        match added {
+            Ok(Some(added)) => {
+                bytes += added;
                 self.all.insert(id);
             }
-            Some(Err(Misfit)) => _ = self.misfits.insert(id),
-            None => {}
+            Ok(None) => {}
+            Err(Misfit) => {
+                self.columns.iter_mut().for_each(|column| column.remove(id));
+                self.misfits.insert(id);
+            }
         }
-        if total > bytes_max {
+        if self.bytes() + bytes > bytes_max {
             self.release(id);
             return Err(Error::Memory);
         }

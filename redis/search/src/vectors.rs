@@ -148,7 +148,8 @@ pub(crate) trait Vectors: Send + Sync {
 struct Rows<T> {
     dimensions: usize,
     metric: &'static str,
-    blocks: Vec<Vec<T>>,
+    /// Each with the number of its rows in use. An unused one is empty, since its memory counts nowhere.
+    blocks: Vec<(Vec<T>, usize)>,
     free: Vec<u32>,
     of_document: Vec<SmallVec<u32, 4>>,
 }
@@ -179,18 +180,29 @@ impl<T: Lane + Send + Sync> Vectors for Rows<T> {
         if self.free.is_empty() {
             let first = (self.blocks.len() * BLOCK_ROWS) as u32;
             self.free.extend((first..first + BLOCK_ROWS as u32).rev());
-            self.blocks.push(vec![T::default(); BLOCK_ROWS * self.dimensions]);
+            self.blocks.push((vec![], 0));
         }
         let (row, vector) = (self.free.pop().unwrap_or_default(), self.prepared(vector));
         let (block, range) = self.place(row);
-        self.blocks[block][range].copy_from_slice(&vector);
+        let (block, used) = &mut self.blocks[block];
+        if *used == 0 {
+            *block = vec![T::default(); BLOCK_ROWS * self.dimensions];
+        }
+        *used += 1;
+        block[range].copy_from_slice(&vector);
         at(&mut self.of_document, id).push(row);
         size_of_val(&vector[..]) as u64
     }
 
     fn remove(&mut self, id: u32) {
-        self.free
-            .extend(self.of_document.get_mut(id as usize).map(std::mem::take).unwrap_or_default());
+        for row in self.of_document.get_mut(id as usize).map(std::mem::take).unwrap_or_default() {
+            let (block, used) = &mut self.blocks[row as usize / BLOCK_ROWS];
+            *used -= 1;
+            if *used == 0 {
+                *block = vec![];
+            }
+            self.free.push(row);
+        }
     }
 
     fn measure<'a>(&'a self, query: &[f64]) -> Box<dyn Fn(u32) -> Option<f64> + 'a> {
@@ -198,7 +210,7 @@ impl<T: Lane + Send + Sync> Vectors for Rows<T> {
         Box::new(move |id| {
             let distances = self.of_document.get(id as usize)?.iter().map(|row| {
                 let (block, range) = self.place(*row);
-                let vector = &self.blocks[block][range];
+                let vector = &self.blocks[block].0[range];
                 let distance: f64 = match is_euclidean {
                     true => sum(vector, &query, |one, other| (one - other) * (one - other)).into(),
                     false => (T::of(1.0) - sum(vector, &query, Mul::mul)).into(),

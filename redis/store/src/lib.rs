@@ -39,7 +39,7 @@
 //!     `random_queries_equal_a_plain_scan`.
 //! STORE-10. In a group with a capacity, a command that would take the data far beyond it has no effect, and gives up before it
 //!     has taken that memory. Held by `commands_that_multiply_their_input_stay_within_the_capacity`.
-//! STORE-11. In a group with a capacity, the indexes stay within the room that the data leaves. A search in the log is refused
+//! STORE-11. From level 14, the indexes stay within their group's part of the room that data leaves. A search in the log is refused
 //!     exactly if its index alone exceeds that, however far its replica had built any. Held by
 //!     `replicas_refuse_the_same_searches_however_far_they_have_built_their_indexes`.
 
@@ -100,7 +100,7 @@ pub use snapshot_restore::{DecodeError, Restore};
 pub use store::{
     ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, Capacity, Changes, CollectionPart,
     Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, EditList, Entry,
-    EvictionPolicy, Forecast, Frozen, Function, FunctionLibraries, KeyEvent, Kind,
+    EvictionPolicy, Forecast, Frozen, Function, FunctionLibraries, IndexCapacity, KeyEvent, Kind,
     LIBRARIES_BYTES_MAX, Listed, MemoryLimit, Need, Neighbours, Placer, RemoteCalls, Share, Slot,
     Slots, Store, Stretches, Text, Totals, Unsaved,
 };

@@ -286,7 +286,8 @@ impl World {
                     ctx.ledger().limit(kind, log_bytes.max(2048).saturating_mul(32));
                 }
                 cold = Some(tier);
-            } else if let Some(bytes) = self.capacity.get() {
+            }
+            if let Some(bytes) = self.capacity.get() {
                 ctx.ledger().limit(Kind::Data, bytes);
             }
             let files = self.files(&ctx, cold.clone(), &mut aborts);

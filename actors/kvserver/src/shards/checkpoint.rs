@@ -301,7 +301,7 @@ impl Decoder<Machine> for MachineRestore {
         store.take_unsaved();
         store.set_unix(unix);
         store.set_on_disk(self.loans.sharing.storage.is_on_disk());
-        store.set_capacity(self.loans.sharing.capacities.of_group());
+        self.loans.sharing.capacities.bound(&mut store);
         *store.limit_mut() = limit;
         *store.functions_mut() = self.functions;
         *store.users_mut() = self.users;

@@ -139,6 +139,10 @@ impl ColdValues<Command, Reply> for Machine {
         self.store.resident_bytes()
     }
 
+    fn fixed_bytes(&self) -> u64 {
+        self.store.fixed_bytes()
+    }
+
     fn unpaged_bytes(&self) -> u64 {
         self.store.unpaged_bytes()
     }
@@ -168,12 +172,15 @@ impl ColdValues<Command, Reply> for Machine {
             .filter(|it| *it < OPERATION_BYTES_MAX as u64);
         let storage = sharing.storage.news((node, is_on_disk, limit), members);
         let capacity = || {
-            let beside_indexes = |NodeCapacity { bytes, groups }| crate::Memory {
-                bytes: bytes.saturating_sub(self.store.index_bytes()),
-                with_indexes: bytes,
+            let index_bytes = self.store.index_bytes();
+            let key_bytes = if is_on_disk { self.store.fixed_bytes() - index_bytes } else { 0 };
+            let memory = |NodeCapacity { bytes, groups }| crate::Memory {
+                bytes: bytes.saturating_sub(key_bytes),
+                index_bytes,
                 groups,
+                is_on_disk,
             };
-            let own = (node, capacity.map(beside_indexes));
+            let own = (node, capacity.map(memory));
             sharing.capacities.announcement(own, self.store.needs_new_capacity(), members)
         };
         storage.or_else(|| self.store.rules().has_capacity().then(capacity)?)

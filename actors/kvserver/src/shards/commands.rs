@@ -132,7 +132,7 @@ impl Machine {
             Command::Capacity { node, capacity, gone } => {
                 let capacities = &mut self.loans.sharing.capacities;
                 capacities.record((node, capacity), &gone, self.store.data_bytes());
-                self.store.set_capacity(capacities.of_group());
+                capacities.bound(&mut self.store);
                 Reply::Count(1)
             }
             Command::Wish(wishes) => {

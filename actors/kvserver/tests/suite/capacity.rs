@@ -20,7 +20,12 @@ fn groups(bytes: u64) -> Store {
     for group in OWNERS {
         let announcement = Command::Capacity {
             node: NodeId(1),
-            capacity: Some(quorate_kvserver::Memory { bytes, with_indexes: bytes, groups: 1 }),
+            capacity: Some(quorate_kvserver::Memory {
+                bytes,
+                index_bytes: 0,
+                groups: 1,
+                is_on_disk: false,
+            }),
             gone: vec![],
         };
         store.groups.apply(group, (9, 1, 0), announcement);

@@ -7,7 +7,7 @@ use quorate_kvserver::{
     Database, HASH_SLOT_COUNT, Probing, Progress, RedisCall, Store, Value, commands,
 };
 use quorate_protocol::{FeatureLevel, log::Index};
-use quorate_redis::Capacity;
+use quorate_redis::IndexCapacity;
 use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -413,10 +413,11 @@ impl Scene {
     fn tight() -> Scene {
         let mut scene = Scene::new();
         let groups = (128 << 20) / INDEX_BYTES_MAX;
-        scene.store.set_capacity(Some(Capacity {
-            with_indexes: 0,
+        scene.store.set_index_capacity(Some(IndexCapacity {
+            with_data: Some(0),
+            alone: None,
             groups,
-            ..Capacity::alone(1 << 40)
+            index_bytes: u64::MAX,
         }));
         scene
     }
@@ -465,6 +466,45 @@ fn index_stalls_at_its_memory_and_goes_on_once_it_fits() {
     scene.run("DEL huge");
     scene.build(1000);
     assert_eq!(scene.count_alone("h"), "20");
+}
+
+#[test]
+fn document_with_a_wrong_type_is_left_out_although_its_other_values_have_no_room() {
+    let mut scene = Scene::tight();
+    let (repeated, vector) = ("0,".repeat(999), format!("[{}1]", "1,".repeat(99)));
+    let shape = "VECTOR FLAT 6 TYPE FLOAT64 DIM 100 DISTANCE_METRIC L2";
+    scene
+        .run(&format!("FT.CREATE j ON JSON SCHEMA $.v[{repeated}0] AS v {shape} $.n AS n NUMERIC"));
+    for (number, wanted) in [("true", "0"), ("1", "OOM"), ("false", "0")] {
+        assert_eq!(scene.run(&format!(r#"JSON.SET k $ {{"v":[{vector}],"n":{number}}}"#)), "OK");
+        assert!(scene.run("FT.SEARCH j * LIMIT 0 0").starts_with(wanted), "{number}");
+        assert!(scene.store.index_bytes() < 1000);
+    }
+}
+
+/// STORE-11. The other groups of its node may build theirs at the same time.
+#[test]
+fn index_takes_its_part_of_the_room_and_its_searches_wait_for_more() {
+    let (mut scene, mut renewals) = (Scene::new(), 0);
+    let announce = |scene: &mut Scene| {
+        let (index_bytes, groups) = (scene.store.index_bytes(), 64);
+        let capacity =
+            IndexCapacity { with_data: None, alone: Some(128 << 20), groups, index_bytes };
+        scene.store.set_index_capacity(Some(capacity));
+        index_bytes + (144 << 20) / groups
+    };
+    let mut bytes_max = announce(&mut scene);
+    (0..800).for_each(|n| _ = scene.run(&format!("HSET k{n} t {}", words(100 * n..100 * n + 100))));
+    scene.run("FT.CREATE h SCHEMA t TEXT");
+    let search = call(&[b"FT.SEARCH", b"h", b"*"], scene.time_ms);
+    while scene.store.awaits_index(&search) {
+        scene.build(10_000);
+        assert!(scene.store.index_bytes() <= bytes_max && renewals < 20);
+        if scene.store.needs_new_capacity() {
+            (bytes_max, renewals) = (announce(&mut scene), renewals + 1);
+        }
+    }
+    assert_eq!((scene.count_alone("h").as_str(), renewals > 1), ("800", true));
 }
 
 /// STORE-11. One replica builds eagerly, one now and then, and one starts anew before each search.

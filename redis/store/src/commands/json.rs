@@ -16,7 +16,7 @@ use super::{
     errors,
 };
 use crate::{
-    ANSWER_BYTES_MAX, Value,
+    ANSWER_BYTES_MAX, Store, Value,
     store::{Json, Typed, View},
 };
 
@@ -97,6 +97,11 @@ pub(super) fn document(value: Option<View<'_>>) -> Result<Option<Document<'_>>, 
     Ok(stored(value)?.map(Json::open))
 }
 
+/// The work of a command that holds all values which its path selects.
+pub(super) fn work(store: &Store) -> Work {
+    store.selected_values_max().map_or_else(Work::default, Work::keeping)
+}
+
 pub(super) fn select<'a>(path: &Path, root: Node<'a>, work: &Work) -> Result<Vec<Node<'a>>, Value> {
     path.select(root, work).map_err(refusal)
 }
@@ -131,11 +136,11 @@ impl Writer<'_> {
     pub(super) fn edit_json<T>(
         &mut self,
         key: &[u8],
-        edit: impl FnOnce(Node<'_>, &mut Edits) -> Result<T, Value>,
+        edit: impl FnOnce(Node<'_>, &mut Edits, &Work) -> Result<T, Value>,
     ) -> Result<T, Value> {
         let (json, mut edits) =
             (stored(self.view(key))?.ok_or_else(|| Value::error(NO_KEY))?, Edits::default());
-        let answer = edit(json.open().root(), &mut edits)?;
+        let answer = edit(json.open().root(), &mut edits, &work(self.store))?;
         if !edits.is_empty() {
             let new = json.with_edits(edits, self.store.level()).map_err(refusal)?;
             self.put_json(key, new)?;
@@ -200,7 +205,7 @@ fn with_value(
 fn store(writer: &mut Writer<'_>, args: &[Bytes], mode: Mode) -> Answer {
     let (value, path) = (compact(&args[3]).map_err(refusal)?, path(args, 2)?);
     let (old, level) = (stored(writer.view(&args[1]))?, writer.store.level());
-    let new = with_value(old, (&path, &value), mode, level, &Work::default())?;
+    let new = with_value(old, (&path, &value), mode, level, &work(writer.store))?;
     new.map_or(Ok(Value::Null), |json| writer.put_json(&args[1], json))
 }
 
@@ -221,7 +226,7 @@ fn merge(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 fn set_many(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (triples, []) = args[1..].as_chunks() else { return Err(errors::wrong_arity("json.mset")) };
     // Nothing is stored before all has succeeded.
-    let (mut changed, work) = (BTreeMap::<&Bytes, Json>::new(), Work::default());
+    let (mut changed, work) = (BTreeMap::<&Bytes, Json>::new(), work(writer.store));
     let (room, mut added) = (writer.store.room(0), 0);
     for triple @ [key, _, value] in triples {
         writer.check_key(key)?;
@@ -242,8 +247,8 @@ fn remove(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         writer.name_changes("", "json.del");
         return Ok(Value::count(writer.remove(&args[1]).is_some().into()));
     }
-    writer.edit_json(&args[1], |root, edits| {
-        let mut nodes = select(&path, root, &Work::default())?;
+    writer.edit_json(&args[1], |root, edits, work| {
+        let mut nodes = select(&path, root, work)?;
         // A value within a removed one does not count.
         keep_outermost(&mut nodes);
         nodes.iter().for_each(|node| edits.remove(*node));
@@ -253,16 +258,15 @@ fn remove(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 
 fn clear(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let path = path(args, 2)?;
-    writer.edit_json(&args[1], |root, edits| {
+    writer.edit_json(&args[1], |root, edits, work| {
         let empty = |node: Node<'_>| match node.kind() {
             Type::Array | Type::Object if node.bytes() == 2 => None,
             Type::Array => Some(&b"[]"[..]),
             Type::Object => Some(&b"{}"[..]),
             _ => node.number().filter(|it| it.to_f64() != 0.0).map(|_| &b"0"[..]),
         };
-        let cleared = targets(&path, root, &Work::default())?
-            .into_iter()
-            .filter_map(|node| Some((node, empty(node)?)));
+        let cleared =
+            targets(&path, root, work)?.into_iter().filter_map(|node| Some((node, empty(node)?)));
         Ok(Value::count(cleared.map(|(node, empty)| edits.replace(node, empty)).count() as u64))
     })
 }
@@ -274,18 +278,22 @@ fn selected(
     is_one: bool,
     work: &Work,
 ) -> Result<Option<Vec<u8>>, Value> {
-    let nodes = select(path, root, work)?;
     if is_one {
-        return Ok(nodes.first().map(|it| it.text().into_owned()));
+        let mut first = None;
+        path.visit(root, work, &mut |node| _ = first.get_or_insert(node)).map_err(refusal)?;
+        return Ok(first.map(|it| it.text().into_owned()));
     }
-    let bytes = nodes.iter().map(|it| it.bytes() + 1).sum::<usize>() + 2;
-    let mut all = check_reply(bytes).map(|()| Vec::with_capacity(bytes))?;
-    all.push(b'[');
-    for node in nodes {
-        node.put_text(&mut all);
-        all.push(b',');
-        check_reply(all.len())?;
-    }
+    let (mut all, mut bytes) = (vec![b'['], 2);
+    let mut append = |node: Node<'_>| {
+        bytes += node.bytes() + 1;
+        if bytes.max(all.len()) <= ANSWER_BYTES_MAX {
+            all.reserve(node.bytes() + 1);
+            node.put_text(&mut all);
+            all.push(b',');
+        }
+    };
+    path.visit(root, work, &mut append).map_err(refusal)?;
+    check_reply(bytes.max(all.len()))?;
     all.pop_if(|last| *last == b',');
     all.push(b']');
     Ok(Some(all))
@@ -349,18 +357,19 @@ fn get_many(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 
 /// The reply with one item for each value, or in the older form with that of the first, if there is one.
 fn each(
+    reader: &Reader<'_>,
     path: &Path,
     root: Node<'_>,
     reply: impl Fn(Node<'_>) -> Value,
 ) -> Result<Option<Value>, Value> {
-    let mut replies = shown(path, root, &Work::default())?.into_iter().map(reply);
+    let mut replies = shown(path, root, &work(reader.store))?.into_iter().map(reply);
     Ok(if path.is_legacy() { replies.next() } else { Some(Value::Array(replies.collect())) })
 }
 
 fn kind(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let (path, document) = (path(args, 2)?, document(reader.view(&args[1]))?);
     let reply = document
-        .map(|it| each(&path, it.root(), |it| Value::bulk(it.type_name())))
+        .map(|it| each(reader, &path, it.root(), |it| Value::bulk(it.type_name())))
         .transpose()?
         .flatten()
         .unwrap_or(Value::Null);
@@ -405,7 +414,7 @@ fn resp(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let (path, Some(document)) = (path(args, 2)?, document(reader.view(&args[1]))?) else {
         return Ok(Value::Null);
     };
-    let nodes = shown(&path, document.root(), &Work::default())?;
+    let nodes = shown(&path, document.root(), &work(reader.store))?;
     if nodes.iter().any(|it| it.height() > NESTING_MAX) {
         return Err(Value::error(format!(
             "ERR JSON.RESP returns at most {NESTING_MAX} levels: use JSON.GET"
@@ -413,14 +422,16 @@ fn resp(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     }
     // A value of one byte and its comma become an element.
     check_reply(nodes.iter().map(|it| it.bytes() * (Value::HEAD_BYTES + 1) / 2).sum())?;
-    each(&path, document.root(), nested)?.ok_or_else(|| absent(path.text(), ""))
+    each(reader, &path, document.root(), nested)?.ok_or_else(|| absent(path.text(), ""))
 }
 
 fn memory(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let path = path(args, 3)?;
     match document(reader.view(&args[2]))? {
-        Some(document) => each(&path, document.root(), |it| Value::count(it.bytes() as u64))?
-            .ok_or_else(|| absent(path.text(), "")),
+        Some(document) => {
+            each(reader, &path, document.root(), |it| Value::count(it.bytes() as u64))?
+                .ok_or_else(|| absent(path.text(), ""))
+        }
         None => Ok(if path.is_legacy() { Value::Integer(0) } else { Value::Array(vec![]) }),
     }
 }

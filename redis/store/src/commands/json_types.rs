@@ -9,7 +9,9 @@ use quorate_json::{Edits, Node, Number, Path, Type, compact, put_float};
 use super::{
     command::StoreCommand,
     context::{Answer, Reader, Writer},
-    json::{NO_KEY, absent, document, number, path, reading, refusal, shown, targets, writing},
+    json::{
+        NO_KEY, absent, document, number, path, reading, refusal, shown, targets, work, writing,
+    },
 };
 use crate::{Value, canonical_i64};
 
@@ -78,8 +80,8 @@ fn edit_each<T>(
     (key, path, kind): (&[u8], &Path, Type),
     mut edit: impl FnMut(Node<'_>, &mut Edits) -> Result<T, Value>,
 ) -> Result<Vec<Option<T>>, Value> {
-    writer.edit_json(key, |root, edits| {
-        let nodes = targets(path, root, &Default::default())?;
+    writer.edit_json(key, |root, edits, work| {
+        let nodes = targets(path, root, work)?;
         // Nested arrays are each scanned, and may each be returned.
         super::json::check_reply(nodes.iter().map(|it| it.bytes() + Value::HEAD_BYTES).sum())?;
         nodes
@@ -251,9 +253,8 @@ fn inspect(
     let Some(document) = document(reader.view(&args[1]))? else {
         return if path.is_legacy() { lack(Lack::Key, &path) } else { Err(Value::error(NO_KEY)) };
     };
-    let (nodes, item) = (shown(&path, document.root(), &Default::default())?, |node: &Node<'_>| {
-        (node.kind() == kind).then(|| reply(*node))
-    });
+    let nodes = shown(&path, document.root(), &work(reader.store))?;
+    let item = |node: &Node<'_>| (node.kind() == kind).then(|| reply(*node));
     match nodes.first() {
         _ if !path.is_legacy() => {
             Ok(Value::Array(nodes.iter().map(|it| item(it).unwrap_or(Value::Null)).collect()))

@@ -23,8 +23,6 @@ pub(crate) const ELEMENTS_MIN: usize = 1 << 21;
 pub struct Capacity {
     /// The data that fits on the smallest node, beside its indexes and its other groups.
     pub bytes: u64,
-    /// The data and the indexes that fit there together.
-    pub with_indexes: u64,
     /// The groups of a node. They may all grow at once, so each takes only its part of the room until it hears anew.
     pub groups: u64,
     /// The size of the data when it has heard this.
@@ -34,8 +32,21 @@ pub struct Capacity {
 impl Capacity {
     /// The capacity of a group that has its nodes for itself.
     pub fn alone(bytes: u64) -> Capacity {
-        Capacity { bytes, with_indexes: bytes, groups: 1, data_bytes: 0 }
+        Capacity { bytes, groups: 1, data_bytes: 0 }
     }
+}
+
+/// What the log says about the memory that a group's nodes have for its indexes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IndexCapacity {
+    /// The data and the indexes that fit together on the smallest node that keeps its values in memory.
+    pub with_data: Option<u64>,
+    /// The indexes that fit on the smallest node that keeps them on disk.
+    pub alone: Option<u64>,
+    /// The groups of a node. As with data, each takes only its part of the room until it hears anew.
+    pub groups: u64,
+    /// The size of the indexes on the node that has built most of them.
+    pub index_bytes: u64,
 }
 
 /// The bytes that a command may still add to a store.
@@ -68,6 +79,13 @@ impl Store {
         self.capacity = capacity;
     }
 
+    /// Sets the capacity for indexes. All replicas must do that at the same entry.
+    pub fn set_index_capacity(&mut self, capacity: Option<IndexCapacity>) {
+        // The searches that wait for an index run again.
+        self.filled += u64::from(self.index_capacity != capacity && self.index_bytes() > 0);
+        self.index_capacity = capacity;
+    }
+
     /// The size of the data on a node that keeps its values in memory.
     pub fn data_bytes(&self) -> u64 {
         self.totals.keys * ENTRY_BYTES + self.totals.bytes
@@ -88,12 +106,31 @@ impl Store {
         limit.saturating_add(EXCESS_BYTES_MIN.max(limit / EXCESS_PART))
     }
 
-    /// The size that the indexes never exceed together (STORE-11). Its excess lets a store that is merely full keep its indexes.
+    /// The sizes of the indexes that are this group's part of the room. An excess lets a store that is merely full keep them.
+    fn own_index_part(&self) -> Option<Range<u64>> {
+        let IndexCapacity { with_data, alone, groups, index_bytes } = self.index_capacity?;
+        let room = |limit: u64, data_bytes| {
+            let excess = (EXCESS_BYTES_MIN / groups).max(limit / EXCESS_PART);
+            limit.saturating_sub(data_bytes).saturating_add(excess)
+        };
+        let beside_data = with_data.map(|it| room(it.max(self.own_limit()), self.data_bytes()));
+        let ceiling = beside_data.into_iter().chain(alone.map(|it| room(it, 0))).min()?;
+        let start = index_bytes.min(ceiling);
+        Some(start..start + (ceiling - start) / groups)
+    }
+
+    /// The size that the indexes never exceed together (STORE-11).
     pub(super) fn index_bytes_max(&self) -> u64 {
-        let Some(Capacity { with_indexes, groups, .. }) = self.capacity else { return u64::MAX };
-        let limit = with_indexes.max(self.own_limit());
-        let excess = (EXCESS_BYTES_MIN / groups).max(limit / EXCESS_PART);
-        limit.saturating_sub(self.data_bytes()).saturating_add(excess)
+        self.own_index_part().map_or(u64::MAX, |part| part.end)
+    }
+
+    /// Whether indexes of this size get more room once the group hears of it, and need that soon.
+    pub(super) fn is_index_part_used(&self, index_bytes: u64, is_stalled: bool) -> bool {
+        let shared = self.index_capacity.filter(|it| it.groups > 1).zip(self.own_index_part());
+        shared.is_some_and(|(capacity, part)| {
+            let added = index_bytes.saturating_sub(capacity.index_bytes);
+            added > RENEWAL_BYTES_MIN && (is_stalled || added > (part.end - part.start) / 2)
+        })
     }
 
     /// The size that an operation which begins now may take the data to. It may always keep the present size.
@@ -114,7 +151,7 @@ impl Store {
             let added = self.data_bytes().min(self.ceiling()).saturating_sub(part.start);
             added > RENEWAL_BYTES_MIN.max((part.end - part.start) / 2)
         };
-        self.own_part().is_some_and(is_half_used)
+        self.own_part().is_some_and(is_half_used) || self.indexes_need_new_capacity()
     }
 
     /// Whether the capacity forbids writes that add data. With a `maxmemory`, that only happens if evictions fall far behind.
@@ -132,6 +169,13 @@ impl Store {
     /// The elements that the replies of one operation in the log may have, if the group has a capacity.
     pub fn logged_elements_max(&self) -> Option<usize> {
         self.capacity().map(|capacity| ELEMENTS_MIN.max((capacity / CAPACITY_PER_ELEMENT) as usize))
+    }
+
+    /// The values that a JSON path may select for a command that holds them all. Each takes twice as much as an element.
+    pub(crate) fn selected_values_max(&self) -> Option<usize> {
+        let elements =
+            if self.is_on_disk { Some(ELEMENTS_MIN) } else { self.logged_elements_max() };
+        elements.filter(|_| self.rules().has_capacity()).map(|elements| elements / 2)
     }
 
     /// The elements that the running command's reply may have. A read outside the log is built once, at one node.

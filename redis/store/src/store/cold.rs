@@ -323,6 +323,11 @@ impl Store {
         totals.bytes - cold.bytes + totals.keys * ENTRY_BYTES + cold.directory + self.index_bytes()
     }
 
+    /// The part of it that never goes to disk: the keys and the indexes.
+    pub fn fixed_bytes(&self) -> u64 {
+        self.resident_bytes() - (self.totals.bytes - self.totals.cold.bytes)
+    }
+
     /// The part of it that is not in large collections or indexes. Only a checkpoint lowers it.
     pub fn unpaged_bytes(&self) -> u64 {
         self.resident_bytes().saturating_sub(self.totals.cold.warm + self.index_bytes())

@@ -428,11 +428,22 @@ impl Store {
         self.filled += finished;
     }
 
-    /// Whether an index has yet to read some hash slots, and has not stalled.
+    fn awaits_capacity(&self, state: &State) -> bool {
+        let is_stalled = state.built.values().any(|it| it.stall.is_some());
+        self.is_index_part_used(state.bytes(), is_stalled)
+    }
+
+    pub(super) fn indexes_need_new_capacity(&self) -> bool {
+        self.awaits_capacity(&self.indexes.lock())
+    }
+
+    /// Whether an index has yet to read some hash slots, and has room for that or is about to get more.
     pub(crate) fn is_building(&self, name: &[u8]) -> bool {
         let Some(schema) = self.users.catalog().get(name) else { return false };
         let state = self.updated_indexes();
-        state.built[schema.name()].may_go_on(|| self.free_bytes(&state))
+        let built = &state.built[schema.name()];
+        built.may_go_on(|| self.free_bytes(&state))
+            || built.stall.is_some() && self.awaits_capacity(&state)
     }
 
     /// Whether a document of an index expires between the last entry and some time.

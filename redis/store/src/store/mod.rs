@@ -69,7 +69,7 @@ use quorate_protocol::{
 pub use self::{
     access::{Access, Need},
     attempt::{Attempt, Borrowed},
-    capacity::Capacity,
+    capacity::{Capacity, IndexCapacity},
     changes::{Changes, KeyEvent},
     cold::Placer,
     collection::Kind,
@@ -183,6 +183,7 @@ pub struct Store {
     is_on_disk: bool,
     /// See [`Store::capacity`].
     capacity: Option<Capacity>,
+    index_capacity: Option<IndexCapacity>,
     /// Whether the running command is in the log, so that every replica executes it.
     pub(crate) is_applying: bool,
     /// In the store that tries remote calls: the size at which a reply is given up.
@@ -250,6 +251,7 @@ impl Store {
             share: Share::OneOf(1),
             is_on_disk: false,
             capacity: None,
+            index_capacity: None,
             is_applying: false,
             reply_room: None,
             uses: AccessClock::default(),
