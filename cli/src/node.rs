@@ -18,8 +18,8 @@ use crate::output::say;
 use crate::setup::{self, Place, PreparedNode};
 use crate::{formed_marker, killed, logs, node_url, tcp};
 
-/// How long a graceful stop may take before the process exits.
-const STOP: Duration = Duration::from_secs(3);
+/// How long a graceful stop may take before the process exits. Only long pipelines make it take more than a few seconds.
+const STOP: Duration = Duration::from_secs(28);
 
 /// The interval between checks for the node's admission.
 const LOOK: Duration = Duration::from_millis(200);

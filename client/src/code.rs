@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorCode<'a> {
-    /// The command had no effect, and a retry may succeed.
+    /// The command had no effect, and a retry may succeed. It is `REFUSED` if others of its pipeline may have had one.
     TryAgain,
     /// The group has no majority.
     ClusterDown,
@@ -51,7 +51,7 @@ impl ErrorCode<'_> {
     pub fn of(error: &str) -> ErrorCode<'_> {
         let (word, rest) = error.split_once(' ').unwrap_or((error, ""));
         match word {
-            "TRYAGAIN" => ErrorCode::TryAgain,
+            "TRYAGAIN" | "REFUSED" => ErrorCode::TryAgain,
             "CLUSTERDOWN" => ErrorCode::ClusterDown,
             "LOADING" => ErrorCode::Loading,
             "ASK" => ErrorCode::Ask,

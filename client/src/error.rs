@@ -98,6 +98,7 @@ mod tests {
         };
         for (error, first, again) in [
             ("TRYAGAIN busy", "refused", "unknown"),
+            ("REFUSED CLUSTERDOWN no majority", "refused", "unknown"),
             ("OOM command not allowed", "refused", "unknown"),
             ("NOPERM no", "wrong", "unknown"),
             ("INDETERMINATE", "unknown", "unknown"),

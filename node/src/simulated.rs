@@ -59,6 +59,11 @@ impl Frontend {
     pub fn connect(&self) -> Pipe {
         connect(&self.gateway, &self.totals)
     }
+
+    /// Ends the connections, as in a planned stop.
+    pub fn stop(&self) {
+        self.gateway.send(self.gateway.name(), ToGateway::Stop);
+    }
 }
 
 /// Like [`crate::hosting::spawn`], and also starts a clerk and a gateway with these settings.

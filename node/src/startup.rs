@@ -540,6 +540,12 @@ impl LiveNode<'_> {
         let deadline = Duration::from_millis(resources.config.request_deadline_ms);
         // The commands that remain get an error.
         let _ = timeout(deadline + DRAIN_MARGIN, drained).await;
+        let pipelines = async {
+            while self.totals.long_pipelines() > 0 {
+                sleep(LOOK).await;
+            }
+        };
+        let _ = timeout(quorate_gateway::LONG_PIPELINES, pipelines).await;
         wiring.archiver.catch_up().await;
         clerk.send(*name, ToClerk::Stop);
         replicas.stop(*name);

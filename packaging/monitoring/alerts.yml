@@ -27,7 +27,7 @@ groups:
       - alert: QuorateErrors
         expr: >-
           sum by (job, node, kind)
-          (increase(quorate_gateway_errors_total{kind=~"INDETERMINATE|CLUSTERDOWN|LOADING|TRYAGAIN|MISCONF|OOM"}[5m])) > 0
+          (increase(quorate_gateway_errors_total{kind=~"INDETERMINATE|CLUSTERDOWN|TRYAGAIN|MISCONF|OOM"}[5m])) > 0
         for: 5m
         labels:
           severity: warning
@@ -35,7 +35,7 @@ groups:
           summary: Clients of {{ $labels.node }} get {{ $labels.kind }} errors
           description: >-
             INDETERMINATE: the answer came too late, and the write may have taken effect; look for slow disks and lost nodes.
-            CLUSTERDOWN: no majority answers. LOADING: the node starts or stops. TRYAGAIN: it has too much to do.
+            CLUSTERDOWN: no majority answers. TRYAGAIN: the node starts or stops, or has too much to do.
             MISCONF: disks are full. OOM: raise maxmemory, delete keys, or give the machine more memory.
 
       - alert: QuorateSlowWrites

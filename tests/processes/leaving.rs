@@ -4,13 +4,16 @@
 use std::{
     io::{BufRead, BufReader, Write},
     net::TcpStream,
-    process::Command,
+    process::{Command, Stdio},
     thread,
 };
+
+use quorate_test_support::size::sized;
 
 use crate::{
     common::{
         Cluster, PATIENCE, ask,
+        clients::python,
         joiner::{REMOVED, status},
         on_each_engine, wait_until,
     },
@@ -83,6 +86,43 @@ fn a_terminated_node_answers_its_clients_before_it_closes_their_connections() {
     let terminate = || assert!(Command::new("kill").arg(&pid).status().unwrap().success());
     check_clients_of_stopping_node(&cluster, terminate);
     assert_eq!(cluster.running[2].take().unwrap().wait(), Some(0));
+}
+
+/// GATEWAY-11. The library sends a whole pipeline again if its connection closes.
+#[test]
+fn redis_py_counts_no_increment_twice_through_planned_restarts() {
+    let Some(python) = python() else { return };
+    let mut cluster = Cluster::started(3);
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/resending.py");
+    let mut program = Command::new(python);
+    program
+        .args([script, &cluster.resp(2).to_string()])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let program = program.spawn().unwrap();
+    let stored =
+        |cluster: &Cluster, key: &str| ask::<Option<u64>>(cluster, 0, &["GET", key]).unwrap_or(0);
+    for _ in 0..sized(3, 20) {
+        let before = stored(&cluster, "count:20000:False");
+        wait_until("a long pipeline runs", || {
+            (stored(&cluster, "count:20000:False") > before).then_some(())
+        });
+        assert!(Command::new("kill").arg(cluster.pid(2).to_string()).status().unwrap().success());
+        assert_eq!(cluster.running[2].take().unwrap().wait(), Some(0));
+        cluster.start(2);
+        cluster.wait_ready();
+    }
+    let output = String::from_utf8(program.wait_with_output().unwrap().stdout).unwrap();
+    assert_eq!(output.lines().count(), 4, "{output}");
+    for line in output.lines() {
+        let [key, asked, confirmed] = Vec::from_iter(line.split(' '))[..] else { panic!("{line}") };
+        let (possible, count) =
+            (confirmed.parse().unwrap()..=asked.parse().unwrap(), stored(&cluster, key));
+        assert!(
+            count > 0 && possible.contains(&count),
+            "{key} is {count}, and not in {possible:?}"
+        );
+    }
 }
 
 #[test]

@@ -19,6 +19,7 @@ mod pushes;
 mod remote_listeners;
 pub(crate) mod reports;
 mod requests;
+mod stopping;
 mod throttle;
 mod timer;
 mod user_sync;
@@ -51,12 +52,13 @@ use self::{
     remote_listeners::RemoteListeners,
     reports::Reports,
     requests::Requests,
-    timer::{LAST_REQUESTS, LOOK_EVERY, LOOK_SOON},
+    timer::{LOOK_EVERY, LOOK_SOON, STOP_EVERY},
     user_sync::UserSync,
 };
 pub use self::{
     config::Config,
     counts::{Counts, Totals},
+    stopping::LONG_PIPELINES,
     timer::Timer,
 };
 use crate::{
@@ -88,8 +90,8 @@ pub struct Gateway {
     masters: Masters,
     /// The node's start time, in microseconds since 1970.
     began_us: u64,
-    /// Set when the node stops: the time from which no further request is read.
-    closes_at: Option<Instant>,
+    /// Since when the node stops.
+    stops_since: Option<Instant>,
 }
 
 /// Like [`Gateway::new`]. Without ports, it serves only connections in memory.
@@ -130,7 +132,7 @@ pub fn gateway(
         remote_listeners: RemoteListeners::default(),
         masters: Masters::default(),
         began_us: 0,
-        closes_at: None,
+        stops_since: None,
         config,
         ports,
     }
@@ -214,7 +216,7 @@ impl Gateway {
     fn advance_once(&mut self, id: ConnectionId, ctx: &mut Context<Self>) -> bool {
         self.sweep();
         self.users.judge(&mut self.info);
-        if self.closes_at.is_some()
+        if self.stops_since.is_some()
             && let Some(client) = self.clients.get_mut(&id)
         {
             client.connection.end_if_waiting();
@@ -233,12 +235,8 @@ impl Gateway {
         }
         let Some(client) = self.clients.get_mut(&id) else { return false };
         let awaits_reader = client.connection.awaits_reader();
-        // Prefer to close while the connection is idle. A client cannot tell which part of an
-        // interrupted pipeline was executed.
-        if let Some(at) = self.closes_at
-            && (client.connection.is_idle() || ctx.now() >= at && client.connection.wants_input())
-        {
-            client.connection.end();
+        if let Some(since) = self.stops_since {
+            stopping::wind_down(client, since, ctx.now());
         }
         let begins_to_wait = client.connection.begins_to_wait();
         let needs_login = client.connection.session().needs_login(&self.info);
@@ -449,6 +447,13 @@ impl Gateway {
         clients.into_iter().for_each(|id| self.advance(id, ctx));
     }
 
+    fn wind_down(&mut self, ctx: &mut Context<Self>) {
+        self.advance_all(ctx);
+        let long = self.clients.values_mut().filter(|it| it.connection.has_long_pipeline());
+        self.config.counts.totals.long_pipelines.store(long.count() as u64, Relaxed);
+        ctx.set_timer(Timer::Stop, STOP_EVERY);
+    }
+
     /// Sends a message to the gateway of any node, including this one.
     fn send_to_node(&self, node: NodeId, message: Message, ctx: &Context<Self>) {
         match node == ctx.name().node {
@@ -501,7 +506,7 @@ impl Actor for Gateway {
         );
         match message {
             // Closing without a reply makes the client try another node.
-            Message::Opened(_, socket) if self.closes_at.is_some() => socket.refuse(b""),
+            Message::Opened(_, socket) if self.stops_since.is_some() => socket.refuse(b""),
             Message::Opened(id, socket) => {
                 let io = self.threads.io(id, ctx.mailbox());
                 self.clients.open(id, socket, io, &mut self.info, ctx)
@@ -565,8 +570,8 @@ impl Actor for Gateway {
             Message::Configured(configuration) => self.on_configured(configuration, ctx),
             Message::AskUsers(reply) => self.on_ask_users(reply, ctx),
             Message::Stop => {
-                self.closes_at = Some(ctx.now() + LAST_REQUESTS);
-                self.advance_all(ctx);
+                self.stops_since = Some(ctx.now());
+                self.wind_down(ctx);
             }
         }
         if may_change_master {
@@ -602,10 +607,8 @@ impl Actor for Gateway {
                 let effects = self.users.on_timer(&self.info, &mut self.clients, ctx.now());
                 self.sync_users(effects, ctx);
             }
+            Timer::Stop => self.wind_down(ctx),
             Timer::Look => {
-                if self.closes_at.is_some() {
-                    self.advance_all(ctx);
-                }
                 self.blocked.look(&self.info);
                 self.ask_for_blocked(ctx);
                 self.look_at_peers(ctx);

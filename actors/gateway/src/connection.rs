@@ -2,7 +2,7 @@
 //!
 //! The actor runs this loop after every event:
 //!
-//! 1. If [`Connection::wants_input`], read bytes into [`Connection::buffer`].
+//! 1. If [`Connection::wants_input`], pass bytes to [`Connection::feed`].
 //! 2. Call [`Connection::complete`] for each outcome received.
 //! 3. Call [`Connection::advance`], and send its submissions to the clerk in order.
 //! 4. Call [`Connection::drain_output`] once the previous output is written. If it drained
@@ -13,6 +13,7 @@ mod blocking;
 mod chains;
 mod long_replies;
 mod pending;
+mod pipeline;
 mod reply_queue;
 mod side_effects;
 mod submission;
@@ -128,15 +129,32 @@ impl Connection {
         self.replies.tally()
     }
 
-    /// The buffer for bytes read from the socket.
-    pub fn buffer(&mut self) -> &mut BytesMut {
+    /// Appends bytes to the input.
+    pub fn feed(&mut self, bytes: &[u8]) {
+        self.buffer_for(bytes.len()).extend_from_slice(bytes);
+    }
+
+    /// Like [`Connection::feed`], without a copy if possible.
+    pub(crate) fn take_input(&mut self, bytes: BytesMut) {
+        match self.buffer_for(bytes.len()) {
+            buffer if buffer.is_empty() => *buffer = bytes,
+            buffer => buffer.extend_from_slice(&bytes),
+        }
+    }
+
+    fn buffer_for(&mut self, bytes: usize) -> &mut BytesMut {
+        if self.replies.is_empty() && self.is_idle() {
+            self.replies.pipeline = Default::default();
+        }
+        self.replies.pipeline.bytes += bytes;
+        self.replies.pipeline.has_more = None;
         self.session.knows_users = false;
         self.decoder.buffer()
     }
 
-    /// Appends bytes to the input buffer.
-    pub fn feed(&mut self, bytes: &[u8]) {
-        self.buffer().extend_from_slice(bytes);
+    /// Whether the client may be between two chunks of a pipeline, even if the connection is idle.
+    pub(crate) fn has_long_pipeline(&self) -> bool {
+        self.replies.pipeline.is_long()
     }
 
     /// Whether to read more from the socket. A full connection needs an outcome first, or the
@@ -222,6 +240,7 @@ impl Connection {
         if node.has_one_shard() && self.replies.long_replies.may_join() {
             self.replies.join_reads(&mut submissions);
         }
+        self.replies.pipeline.has_more = Some(self.held.is_some() || self.has_requests());
         self.replies.flush();
         submissions
     }

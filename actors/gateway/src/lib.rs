@@ -19,7 +19,7 @@
 //!     flight outside the log. A message is published after all earlier requests have their outcomes. Operations are
 //!     submitted in request order. Held by `pipelined_commands_get_the_same_replies_as_sequential_ones` and
 //!     `publish_waits_for_the_preceding_write`.
-//! GATEWAY-3. An error that makes client libraries retry (TRYAGAIN, CLUSTERDOWN, LOADING) is returned only when the
+//! GATEWAY-3. An error that makes client libraries retry (TRYAGAIN, CLUSTERDOWN) is returned only when the
 //!     command was certainly not executed. Held by `each_clerk_outcome_maps_to_its_reply`.
 //! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`] operations, and about
 //!     [`OUTPUT_BYTES_MAX`] bytes of unread replies. A client that only writes may leave more unread, as long as the
@@ -43,6 +43,9 @@
 //!     asked. Held by `healthy_group_serves_beside_a_dead_one`.
 //! GATEWAY-10. A command that waits for admission is refused only if its lane has answered nothing for a whole
 //!     deadline. Held by `missed_deadline_refuses_the_waiting_commands_of_its_lane_only_if_none_was_answered`.
+//! GATEWAY-11. No library is made to send a pipeline again of which a write may take effect. A refusal in such a pipeline has the
+//!     first word REFUSED, and a stopping node closes a connection between pipelines. Held by
+//!     `refusal_asks_for_a_retry_only_if_its_pipeline_has_no_effect` and `stopping_node_ends_connections_between_pipelines`.
 //!
 //! # Deviations
 //! These limits differ from Redis, and each has its own error: values are at most 16 MiB, keys at
@@ -102,7 +105,7 @@ pub use crate::{
 };
 pub use access_log::AccessLogCall;
 pub use actor::reports::ANSWER_KINDS;
-pub use actor::{Config, Counts, Gateway, Timer, Totals};
+pub use actor::{Config, Counts, Gateway, LONG_PIPELINES, Timer, Totals};
 pub use channels::Channels;
 pub use cmd::{
     ArchiveCall, Connections, GatewayCall, GroupMembers, Manage, MemberView, MembershipOutcome,

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use super::screen::Ended;
 
 /// How long a node may take to stop.
-const STOP: Duration = Duration::from_secs(7);
+const STOP: Duration = Duration::from_secs(30);
 /// How long to wait for remaining output after the process exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 

@@ -17,7 +17,7 @@ use crate::world::World;
 const RETRY_MS: u64 = 20;
 /// The errors of a command that had no effect, and may succeed later.
 const REFUSALS: [&str; 5] =
-    ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MISCONF", "ERR the command needs feature level"];
+    ["TRYAGAIN", "CLUSTERDOWN", "REFUSED", "MISCONF", "ERR the command needs feature level"];
 
 /// A connection to a server's gateway. It has no latency, and loses nothing.
 pub struct Connection {
@@ -30,6 +30,14 @@ impl Connection {
     pub fn open(world: &World, node: NodeId) -> Option<Connection> {
         let pipe = world.nodes.borrow().get(&node)?.frontend.as_ref()?.connect();
         Some(Connection { pipe, decoder: AnswerDecoder::default() })
+    }
+
+    /// Makes a server end its connections, as in a planned stop.
+    ///
+    /// # Panics
+    /// If it runs no gateway.
+    pub fn stop_all(world: &World, node: NodeId) {
+        world.node(node).frontend.as_ref().expect("it has a gateway").stop();
     }
 
     /// Sends commands in one write. Returns `None` if the connection is closed.

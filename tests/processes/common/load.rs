@@ -81,7 +81,7 @@ fn names(found: &str) -> String {
 
 /// Whether an error guarantees that the command was not executed.
 pub fn certainly_not(error: &redis::RedisError) -> bool {
-    matches!(error.code(), Some("CLUSTERDOWN" | "TRYAGAIN" | "LOADING" | "MISCONF" | "ERR"))
+    matches!(error.code(), Some("CLUSTERDOWN" | "TRYAGAIN" | "REFUSED" | "MISCONF" | "ERR"))
 }
 
 /// Runs a client that reads and writes a few keys through any available node. Values include `id`

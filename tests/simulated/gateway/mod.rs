@@ -5,6 +5,7 @@ mod dead_group;
 mod listeners;
 mod order;
 mod overload;
+mod resending;
 mod search;
 mod shrinking;
 mod slow_reader;

@@ -43,6 +43,8 @@ pub(super) struct Client {
     pub(super) tally: crate::Tally,
     /// The time of the last read or write.
     pub(super) active: Instant,
+    /// Since when a stopping node has held back its replies.
+    pub(super) held_since: Option<Instant>,
     /// Whether the client has push messages, which are written at the end of the turn.
     pub(super) has_pushed: bool,
 }
@@ -77,6 +79,7 @@ impl Client {
             awaited_users: None,
             tally: crate::Tally::default(),
             active: now,
+            held_since: None,
             has_pushed: false,
         }
     }

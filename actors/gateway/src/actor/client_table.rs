@@ -124,12 +124,7 @@ impl ClientTable {
         (client.paused, client.active) = (true, now);
         client.connection.session_mut().skips_tls =
             self.config.encryption.is_some() && !client.socket.is_encrypted();
-        let buffer = client.connection.buffer();
-        if buffer.is_empty() {
-            *buffer = bytes;
-        } else {
-            buffer.extend_from_slice(&bytes);
-        }
+        client.connection.take_input(bytes);
     }
 
     /// Records whether a client is unauthenticated, and since when.
@@ -184,7 +179,9 @@ impl ClientTable {
         report: impl FnOnce(&mut Client, bool, &mut NodeInfo),
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        let is_held = self.held.contains_key(&id) || self.awaiting_peers.contains(&id);
+        let is_held = self.held.contains_key(&id)
+            || self.awaiting_peers.contains(&id)
+            || client.held_since.is_some();
         if !is_held && client.write(&self.config.counts.totals, ctx).is_err() {
             return self.close(id, node);
         }

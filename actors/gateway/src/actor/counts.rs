@@ -38,6 +38,7 @@ pub struct Totals {
     pub(super) misses: AtomicU64,
     pub(super) unread_bytes: AtomicU64,
     pub(super) waiting_clients: AtomicU64,
+    pub(super) long_pipelines: AtomicU64,
     pub(super) waited_us: AtomicU64,
     bottleneck: Mutex<Option<Bottleneck>>,
     reads: Timings,
@@ -73,6 +74,11 @@ impl Totals {
     /// The number of clients that wait for admission.
     pub fn waiting_clients(&self) -> u64 {
         self.waiting_clients.load(Relaxed)
+    }
+
+    /// The number of connections whose long pipelines a stopping node still serves.
+    pub fn long_pipelines(&self) -> u64 {
+        self.long_pipelines.load(Relaxed)
     }
 
     /// The time that all clients together have waited for admission.

@@ -9,8 +9,8 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// down.
 pub(super) const LOOK_SOON: Duration = Duration::from_millis(50);
 
-/// How long a stopping node keeps reading requests from a connection that is never idle.
-pub(super) const LAST_REQUESTS: Duration = Duration::from_millis(500);
+/// How often a stopping node looks at its connections.
+pub(super) const STOP_EVERY: Duration = Duration::from_millis(25);
 
 /// The gateway's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,4 +23,6 @@ pub enum Timer {
     Unblock,
     /// Resend user change notifications to other nodes, and hedge a slow query for the users.
     Change,
+    /// End the connections of a stopping node whose pipelines have ended.
+    Stop,
 }

@@ -1,9 +1,9 @@
 //! Converts outcomes to replies.
 //!
-//! Client libraries retry a command automatically when its error starts with TRYAGAIN, CLUSTERDOWN
-//! or LOADING. These prefixes are therefore used only for [`Outcome::Refused`], which guarantees
-//! that the command was not executed. A command that may have been executed gets INDETERMINATE,
-//! which no library recognizes.
+//! Client libraries retry a command automatically when its error starts with TRYAGAIN or CLUSTERDOWN. These prefixes are
+//! therefore used only for [`Outcome::Refused`], which guarantees that the command was not executed. A command that may have
+//! been executed gets INDETERMINATE, which no library recognizes. LOADING is not used: after it, redis-py sends a whole pipeline
+//! again, wherever it stands.
 
 use quorate_clerk::{Outcome, Refusal};
 use quorate_kvserver::{KvError, LISTED_KEYS_MAX, OPERATION_BYTES_MAX, Reply};
@@ -115,9 +115,10 @@ impl Shape {
 /// The error for a command that was certainly not executed.
 pub(super) fn refused(refusal: Refusal) -> Value {
     let word = match refusal {
-        Refusal::Busy | Refusal::Moving | Refusal::KeysUnavailable => "TRYAGAIN",
+        Refusal::Busy | Refusal::Moving | Refusal::KeysUnavailable | Refusal::NotReady => {
+            "TRYAGAIN"
+        }
         Refusal::NoQuorum => "CLUSTERDOWN",
-        Refusal::NotReady => "LOADING",
         // Redis uses this prefix when it cannot write to disk.
         Refusal::DiskFull => "MISCONF",
         Refusal::TooLong | Refusal::NeedsSession => "ERR",

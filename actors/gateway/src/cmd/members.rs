@@ -189,7 +189,7 @@ pub(crate) fn managed(managed: MembershipOutcome) -> Value {
         }
         MembershipOutcome::Refused(why) => Value::error(format!("ERR {why}; nothing was changed")),
         MembershipOutcome::NoQuorum => error::fixed(
-            "CLUSTERDOWN no majority of replicas could be reached; nothing was changed",
+            "CLUSTERDOWN no majority of replicas could be reached; the command was not executed",
         ),
         MembershipOutcome::Unknown => error::fixed(
             "INDETERMINATE the outcome is unknown: the change may have been made, or may still be; \

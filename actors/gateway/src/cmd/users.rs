@@ -62,8 +62,8 @@ const PROTECTED: &str = "DENIED this cluster has no password yet, so only client
                          there with `quorate password`; or write `protected_mode = false` into node.toml if only your \
                          own machines reach this port";
 
-const USERS_UNAVAILABLE: &str =
-    "CLUSTERDOWN no majority of the nodes answers, so this node cannot check users and permissions";
+const USERS_UNAVAILABLE: &str = "CLUSTERDOWN no majority of the nodes answers, so this node cannot check users and permissions; \
+     the command was not executed";
 
 /// How a forbidden request is handled.
 pub(super) enum Rejection {

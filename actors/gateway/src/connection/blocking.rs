@@ -47,10 +47,17 @@ impl Connection {
         self.end_waiting(commands::NOTHING);
     }
 
-    /// Closes the connection without a reply if a command is blocked. A nil reply would falsely
-    /// report a timeout.
+    /// Closes the connection without a reply if a command is blocked. A nil reply would falsely report a timeout. After writes
+    /// of the same pipeline it gets an error instead, since its library would send those again.
     pub(crate) fn end_if_waiting(&mut self) {
-        if let Some(seq) = self.is_waiting.or(self.waiting.as_ref().map(|(seq, _)| *seq)) {
+        let Some(seq) = self.is_waiting.or(self.waiting.as_ref().map(|(seq, _)| *seq)) else {
+            return;
+        };
+        if self.replies.has_written_before(seq) {
+            self.end_waiting(Value::error(
+                "UNBLOCKED the node stops; the command was not executed",
+            ));
+        } else {
             self.replies.silence(seq);
             self.end();
         }

@@ -9,6 +9,7 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 use super::{
     long_replies::LongReplies,
     pending::{Pending, Responder},
+    pipeline::{Pipeline, asks_for_retry, forbid_retry},
     submission::{Seq, Submission, Work},
 };
 use crate::{
@@ -45,6 +46,7 @@ enum Answer {
 pub(super) struct ReplyQueue {
     under_way: UnderWay,
     pub(super) long_replies: LongReplies,
+    pub(super) pipeline: Pipeline,
     /// The reads that went through the log since the last other request.
     ordered_in_a_row: usize,
     /// Published messages that wait for earlier requests, and their bytes.
@@ -164,6 +166,7 @@ impl ReplyQueue {
     /// Keeps a request's messages until all earlier requests have their outcomes (GATEWAY-2).
     pub(super) fn hold_messages(&mut self, seq: Seq, messages: Vec<Publication>) {
         if !messages.is_empty() {
+            self.pipeline.has_written = true;
             self.message_bytes += messages.iter().map(weight).sum::<usize>();
             self.messages.entry(seq).or_default().extend(messages);
         }
@@ -198,6 +201,10 @@ impl ReplyQueue {
 
     pub(super) fn push_local(&mut self, value: &Value, protocol: Protocol, silent: bool) {
         self.tally.count(value);
+        if asks_for_retry(value) && !silent {
+            self.pipeline.has_more = None;
+            return self.answers.push_back(Answer::Outcome(value.clone(), protocol, 0));
+        }
         if self.answers.is_empty() {
             self.tally.commands += 1;
             if !silent {
@@ -253,6 +260,10 @@ impl ReplyQueue {
         let has_failed = matches!(value, Value::Error(_));
         self.ended.push((pending.begun.clone(), pending.access(), has_failed));
         self.under_way.end(&pending.footprint);
+        match asks_for_retry(&value) {
+            true => self.pipeline.has_more = None,
+            false => self.pipeline.has_written |= !pending.footprint.is_read(),
+        }
         let bytes = if pending.may_be_long { self.long_replies.end(&value) } else { 0 };
         self.operation_bytes -= pending.bytes;
         self.tally.count(&value);
@@ -290,9 +301,30 @@ impl ReplyQueue {
         self.output.len() < self.output_bytes_max && !waits
     }
 
+    /// Whether the pipeline has a write before this request that may take effect.
+    pub(super) fn has_written_before(&self, seq: Seq) -> bool {
+        let writes = |it: &Answer| matches!(it, Answer::Pending(it) if !it.footprint.is_read());
+        let mut earlier = self.answers.iter().take((seq.0 - self.first.0) as usize);
+        self.pipeline.has_written || earlier.any(writes)
+    }
+
+    /// Whether the client may send its whole pipeline again. `None` if that is not known yet.
+    fn may_retry(&self) -> Option<bool> {
+        Some(!self.pipeline.has_more? && !self.has_written_before(self.next_seq()))
+    }
+
     /// Moves completed replies from the front of the queue to the output, up to the output limit.
     pub(super) fn flush(&mut self) {
+        let mut may_retry = None;
         while self.may_encode() {
+            if matches!(self.answers.front(), Some(Answer::Outcome(it, ..)) if asks_for_retry(it)) {
+                may_retry = may_retry.or_else(|| self.may_retry());
+                match (may_retry, &mut self.answers[0]) {
+                    (None, _) => break,
+                    (Some(false), Answer::Outcome(refusal, ..)) => forbid_retry(refusal),
+                    _ => {}
+                }
+            }
             let is_answer =
                 !matches!(self.answers.front(), Some(Answer::Pushed(_) | Answer::Withheld(_)));
             match self.answers.front() {

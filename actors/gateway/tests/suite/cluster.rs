@@ -348,7 +348,9 @@ fn redirects_keep_their_position_in_the_pipeline() {
     let text = "-MOVED 15495 192.0.2.7:7003\r\n";
     assert_eq!(output(c), format!(":1\r\n{text}").into_bytes());
     c.administered(Seq(2), Outcome::Refused(Refusal::NotReady));
-    let expected = "-LOADING the node is not ready; the command was not executed\r\n:2\r\n\
+    c.advance(&server.node);
+    let expected = "-REFUSED TRYAGAIN the node is not ready; the command was not executed, \
+        but others of its pipeline may be\r\n:2\r\n\
         -MOVED 12182 192.0.2.7:7003\r\n:2\r\n+PONG\r\n";
     assert_eq!(output(c), expected.as_bytes());
 }
@@ -442,6 +444,7 @@ fn each_shardmaster_outcome_maps_to_its_reply() {
             panic!("one call")
         };
         server.connection.administered(seq, outcome);
+        server.connection.advance(&server.node);
         assert_eq!(output(&mut server.connection), format!("{answer}\r\n").into_bytes());
     }
     // After a clerk restart, a query is refused and a change has an unknown outcome.
@@ -451,6 +454,9 @@ fn each_shardmaster_outcome_maps_to_its_reply() {
     }
     assert_eq!(server.connection.advance(&server.node).len(), 2);
     server.connection.abandon();
-    let expected = format!("-LOADING the node is not ready{not}\r\n-{unknown}\r\n");
+    server.connection.advance(&server.node);
+    let expected = format!(
+        "-REFUSED TRYAGAIN the node is not ready{not}, but others of its pipeline may be\r\n-{unknown}\r\n"
+    );
     assert_eq!(output(&mut server.connection), expected.into_bytes());
 }

@@ -100,7 +100,46 @@ fn read_pipelined_after_a_write_goes_through_the_log() {
     c.advance(&node);
     c.complete(Seq(0), done(1));
     c.complete(Seq(1), Outcome::Unknown);
-    assert!(text(&mut c).contains("-CLUSTERDOWN"));
+    c.advance(&node);
+    assert!(text(&mut c).contains("-REFUSED CLUSTERDOWN"));
+}
+
+/// GATEWAY-11. An outcome is `r` for a refusal, `d` for done, `u` for unknown, and `-` if it has yet to come.
+#[test]
+fn refusal_asks_for_a_retry_only_if_its_pipeline_has_no_effect() {
+    for (input, outcomes, wanted) in [
+        ("INCR a\r\n", "r", "-CLUSTERDOWN"),
+        ("INCR a\r\nINCR b\r\n", "rr", "-CLUSTERDOWN -CLUSTERDOWN"),
+        ("GET a\r\nGET b\r\nGET c\r\n", "rd-", "-CLUSTERDOWN :1"),
+        ("MULTI\r\nINCR a\r\nEXEC\r\n", "r", "+OK +QUEUED -CLUSTERDOWN"),
+        ("GET a\r\nINCR b\r\n", "u-", "-REFUSED"),
+        ("INCR a\r\nINCR b\r\n", "rd", "-REFUSED :1"),
+        ("INCR a\r\nINCR b\r\n", "ur", "-INDETERMINATE -REFUSED"),
+        ("INCR a\r\nINCR b\r\n", "dr", ":1 -REFUSED"),
+        ("INCR a\r\nINC", "r", "-REFUSED"),
+        ("INCR a\r\nPUBLISH c m\r\n", "r", "-REFUSED :0"),
+    ] {
+        let mut c = connection();
+        // An earlier pipeline does not count.
+        sent_by(&mut c, &["INCR earlier"]);
+        c.complete(Seq(0), done(1));
+        text(&mut c);
+        c.feed(input.as_bytes());
+        for (submission, outcome) in c.advance(&node()).into_iter().zip(outcomes.chars()) {
+            match outcome {
+                'r' => c.complete(submission.seq, Outcome::Refused(Refusal::NoQuorum)),
+                'd' => c.complete(submission.seq, done(1)),
+                'u' => c.complete(submission.seq, Outcome::Unknown),
+                _ => {}
+            }
+        }
+        c.advance(&node());
+        let replies = text(&mut c);
+        let words = Vec::from_iter(
+            replies.split_terminator("\\r\\n").filter_map(|line| line.split(' ').next()),
+        );
+        assert_eq!(words.join(" "), wanted, "{input:?} {outcomes}");
+    }
 }
 
 fn sent_by(connection: &mut Connection, lines: &[&str]) -> Vec<String> {
@@ -131,8 +170,8 @@ fn reads_go_through_the_log_only_when_pipelined_with_writes() {
     );
     c.complete(Seq(1), done(0));
     c.complete(Seq(2), Outcome::Unknown);
-    assert_eq!(text(&mut c).matches("-CLUSTERDOWN").count(), 32);
     assert_eq!(sent_by(&mut c, &[]), ["GET b"; 68]);
+    assert_eq!(text(&mut c).matches("-REFUSED CLUSTERDOWN").count(), 32);
 }
 
 #[test]
@@ -254,7 +293,7 @@ fn each_clerk_outcome_maps_to_its_reply() {
             Outcome::Refused(Refusal::NoQuorum),
             format!("CLUSTERDOWN no majority of replicas could be reached{not}"),
         ),
-        (Outcome::Refused(Refusal::NotReady), format!("LOADING the node is not ready{not}")),
+        (Outcome::Refused(Refusal::NotReady), format!("TRYAGAIN the node is not ready{not}")),
         (Outcome::Refused(Refusal::TooLong), format!("ERR a key or value is too long{not}")),
         (
             Outcome::Unknown,
@@ -279,6 +318,7 @@ fn each_clerk_outcome_maps_to_its_reply() {
         let mut c = connection();
         send(&mut c, &["VPUT k v 2"]);
         c.complete(Seq(0), outcome);
+        c.advance(&node());
         assert_eq!(text(&mut c), format!("-{answer}\\r\\n"));
     }
 }

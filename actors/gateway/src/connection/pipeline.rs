@@ -1,0 +1,42 @@
+//! Keeps libraries from running a pipeline twice (GATEWAY-11).
+//!
+//! A library sends a whole pipeline again if one reply asks for a retry, or if the connection closes before the last reply. The
+//! protocol does not mark pipelines. So all requests count as one that arrive while an earlier one lacks its reply.
+
+use crate::resp::Value;
+
+/// Libraries write a long pipeline in chunks of more than this. So after fewer bytes, no further chunk follows.
+const CHUNK_BYTES_MIN: usize = 4096;
+
+/// What is known of a connection's latest pipeline.
+#[derive(Debug, Default)]
+pub(super) struct Pipeline {
+    /// The bytes that have arrived.
+    pub(super) bytes: usize,
+    /// Whether a request with its outcome may have had an effect.
+    pub(super) has_written: bool,
+    /// Whether requests have arrived that are not submitted yet. `None` until the connection has advanced, since the outcomes
+    /// that come with a refusal may be refusals too.
+    pub(super) has_more: Option<bool>,
+}
+
+impl Pipeline {
+    /// Whether more of it may arrive after all its requests have their replies.
+    pub(super) fn is_long(&self) -> bool {
+        self.bytes >= CHUNK_BYTES_MIN
+    }
+}
+
+/// Whether a reply is a refusal after which libraries retry. A script's own error is none, whatever its first word.
+pub(super) fn asks_for_retry(reply: &Value) -> bool {
+    let Value::Error(text) = reply else { return false };
+    (text.starts_with(b"TRYAGAIN ") || text.starts_with(b"CLUSTERDOWN "))
+        && text.ends_with(b"the command was not executed")
+}
+
+/// Gives such a refusal a first word that no library retries.
+pub(super) fn forbid_retry(refusal: &mut Value) {
+    if let Value::Error(text) = refusal {
+        *text = [b"REFUSED ", &text[..], b", but others of its pipeline may be"].concat().into();
+    }
+}
