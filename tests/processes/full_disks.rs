@@ -90,6 +90,11 @@ impl Store {
 
     /// Waits until the store has taken more, and the doctor agrees.
     fn recovers(&mut self, is_queue: bool) {
+        self.takes_more(is_queue);
+        is_healed(&self.cluster, 0, cures::FREE_SPACE);
+    }
+
+    fn takes_more(&mut self, is_queue: bool) {
         // On disks this small, the journals of further groups and the room for rewriting long lists take most of what one node adds.
         let more = self.count / if self.queues > 1 { 20 } else { 10 };
         let (begun, wanted) = (crate::common::now(), self.count + more);
@@ -98,7 +103,6 @@ impl Store {
             (self.count > wanted).then_some(())
         });
         println!("{} values; writes are back after {:?}", self.count, begun.elapsed());
-        is_healed(&self.cluster, 0, cures::FREE_SPACE);
     }
 
     /// Restarts all nodes, and checks some of the keys that were not deleted.
@@ -175,7 +179,11 @@ fn adding_nodes_ends_disks_that_queues_have_filled() {
         ask::<()>(&store.cluster, 0, &["SHARDS", "FAMILY", "ADD", "queue", "taken"]);
         let names = ["four", "five", "six"];
         let _joiners = crate::growth::only_join(&store.cluster, via, &names[..added]);
-        store.recovers(true);
+        store.takes_more(true);
+        // That may have used up all that one node adds.
+        let _further =
+            (added == 1).then(|| crate::growth::only_join(&store.cluster, via, &names[1..2]));
+        is_healed(&store.cluster, 0, cures::FREE_SPACE);
         let length = |at| ask::<u64>(&store.cluster, 1, &["LLEN", &queue(at)]);
         assert_eq!((0..queues).map(length).sum::<u64>(), store.count);
     }
