@@ -59,7 +59,7 @@ fn blocked_clients_delay_no_put_while_a_node_is_down() {
 #[test]
 #[ignore = "long"]
 fn simulator_detects_duelling_proposers_before_a_client_times_out() {
-    let text = include_str!("../regressions/two-restarted-learners-miss-one-slot.json");
+    let text = include_str!("../regressions/large-promises-outlast-their-campaigns.json");
     let schedule = |seed| Schedule { seed, ..Schedule::parse(text).unwrap() };
     plant(Some(Bug::RepairsDuel));
     let failure = (1..=30).find_map(|seed| Some((seed, play(&schedule(seed)).err()?)));
