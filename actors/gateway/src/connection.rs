@@ -146,8 +146,8 @@ impl Connection {
         if self.replies.is_empty() && self.is_idle() {
             self.replies.pipeline = Default::default();
         }
-        self.replies.pipeline.bytes += bytes;
-        self.replies.pipeline.has_more = None;
+        let follows = self.has_requests();
+        self.replies.pipeline.on_input(bytes, follows);
         self.session.knows_users = false;
         self.decoder.buffer()
     }

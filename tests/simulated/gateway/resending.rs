@@ -89,7 +89,44 @@ fn stopping_node_answers_a_client_that_is_never_idle_until_it_cuts_it() {
             replies += 1;
             assert!((world.elapsed() - began).as_millis() < 500, "replies wait too long");
         }
-        assert_eq!((replies, (world.elapsed() - began).as_secs()), (CHUNK + 1, 20));
+        assert_eq!((replies, (world.elapsed() - began).as_secs()), (CHUNK + 1, 23));
+    });
+}
+
+#[test]
+fn stopping_node_refuses_the_rest_of_a_pipeline_that_takes_too_long() {
+    on_each_engine(Options::servers(3), async |world| {
+        let (mut redis, commands) = (Redis::at(world, 1), vec!["INCR k".to_string(); 52 * CHUNK]);
+        let stop = async {
+            world.sleep_ms(100).await;
+            Connection::stop_all(world, NodeId(1));
+        };
+        let (replies, ()) = tokio::join!(attempt(world, &mut redis, &commands, 400), stop);
+        let replies = replies.expect("each request has a reply");
+        let done = replies.iter().take_while(|it| !it.starts_with("(error)")).count();
+        assert!(
+            done < replies.len()
+                && replies[done..].iter().all(|it| it.starts_with("(error) REFUSED"))
+        );
+        assert_eq!(Redis::at(world, 2).run("GET k").await, done.to_string());
+    });
+}
+
+#[test]
+fn stopping_node_soon_ends_a_connection_that_many_callers_share() {
+    on_each_engine(Options::servers(3), async |world| {
+        let (mut redis, mut replies) = (Redis::at(world, 1), 0);
+        redis.send(&pipeline((0..CHUNK).map(|_| "INCR k".into()))).await;
+        world.sleep_ms(1).await;
+        Connection::stop_all(world, NodeId(1));
+        while redis.0.send(&[vec!["INCR".into(), "k".into()]]).await.is_some() {
+            world.sleep_ms(1).await;
+        }
+        while redis.0.receive().await.is_some() {
+            replies += 1;
+        }
+        assert!((CHUNK + 1..CHUNK + 600).contains(&replies), "{replies}, at one each ms");
+        assert_eq!(Redis::at(world, 2).run("GET k").await, replies.to_string());
     });
 }
 

@@ -45,6 +45,8 @@ pub(super) struct Client {
     pub(super) active: Instant,
     /// Since when a stopping node has held back its replies.
     pub(super) held_since: Option<Instant>,
+    /// Whether a stopping node has no time left for its operations.
+    pub(super) is_refused: bool,
     /// Whether the client has push messages, which are written at the end of the turn.
     pub(super) has_pushed: bool,
 }
@@ -80,6 +82,7 @@ impl Client {
             tally: crate::Tally::default(),
             active: now,
             held_since: None,
+            is_refused: false,
             has_pushed: false,
         }
     }

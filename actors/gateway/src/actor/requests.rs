@@ -64,6 +64,9 @@ impl Requests {
         let (mut own_calls, mut calls) = (vec![], vec![]);
         let (mut tickets, mut has_more) = (std::mem::take(&mut self.tickets), false);
         let submissions = client.connection.advance_while(node, &mut |op, demand, followers| {
+            if client.is_refused {
+                return true;
+            }
             if client.waits_since.is_none() {
                 // Beyond the limit on unread replies, no estimate is trusted.
                 let is_large = || demand.is_large() || is_overfull && may_have_long_reply(op);
@@ -82,7 +85,9 @@ impl Requests {
             match work {
                 Work::Operate(op) => {
                     let ticket = tickets.pop_front().flatten();
-                    let Some(outcome) = refusal(&op, ticket.is_none(), node) else {
+                    let stops = client.is_refused.then_some(Outcome::Refused(Refusal::NotReady));
+                    let Some(outcome) = stops.or_else(|| refusal(&op, ticket.is_none(), node))
+                    else {
                         let stream = self.stream((id, is_ordered), &op, node);
                         self.push_in(stream, (id, seq, ticket), op, ctx);
                         continue;

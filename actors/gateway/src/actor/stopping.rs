@@ -10,8 +10,10 @@ use tokio::time::Instant;
 use super::client::Client;
 
 /// How long a stopping node reads on from a connection with a long pipeline. The systemd unit allows 30 s for the whole stop.
-pub const LONG_PIPELINES: Duration = Duration::from_secs(20);
-/// The same for another that is never idle.
+pub const LONG_PIPELINES: Duration = Duration::from_secs(23);
+/// From then on it refuses the rest of such a pipeline, which is quick. So each request still gets a reply.
+const LAST_OPERATIONS: Duration = Duration::from_secs(19);
+/// How long it reads on from another connection that is never idle.
 const LAST_REQUESTS: Duration = Duration::from_millis(500);
 /// The silence after which a long pipeline has ended.
 const SILENCE: Duration = Duration::from_millis(500);
@@ -26,6 +28,7 @@ pub(super) fn wind_down(client: &mut Client, since: Instant, now: Instant) {
         client.active = now;
     }
     let has_ended = is_idle && (!is_long || now >= client.active + SILENCE);
+    client.is_refused = now >= since + LAST_OPERATIONS;
     let is_late = now >= since + if is_long { LONG_PIPELINES } else { LAST_REQUESTS };
     if has_ended || is_late && connection.wants_input() {
         connection.end();

@@ -7,12 +7,16 @@ use crate::resp::Value;
 
 /// Libraries write a long pipeline in chunks of more than this. So after fewer bytes, no further chunk follows.
 const CHUNK_BYTES_MIN: usize = 4096;
+/// The network may cut a chunk between two requests, but not this often in a row. Such input is from callers that share a connection.
+const SHORT_INPUTS_MAX: u8 = 8;
 
 /// What is known of a connection's latest pipeline.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
     /// The bytes that have arrived.
-    pub(super) bytes: usize,
+    bytes: usize,
+    /// How many of the latest inputs were short, and began with a request.
+    short_inputs: u8,
     /// Whether a request with its outcome may have had an effect.
     pub(super) has_written: bool,
     /// Whether requests have arrived that are not submitted yet. `None` until the connection has advanced, since the outcomes
@@ -21,6 +25,14 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
+    /// Notes input. It `follows` a request that is not yet read to its end.
+    pub(super) fn on_input(&mut self, bytes: usize, follows: bool) {
+        let is_short = bytes < CHUNK_BYTES_MIN && !follows;
+        self.short_inputs = if is_short { self.short_inputs.saturating_add(1) } else { 0 };
+        self.bytes = if self.short_inputs > SHORT_INPUTS_MAX { bytes } else { self.bytes + bytes };
+        self.has_more = None;
+    }
+
     /// Whether more of it may arrive after all its requests have their replies.
     pub(super) fn is_long(&self) -> bool {
         self.bytes >= CHUNK_BYTES_MIN
