@@ -215,6 +215,10 @@ fn index_stays_within_the_memory_of_a_node_with_values_on_disk() {
     let cluster = Cluster::of(Engine::Paxos, 1).with_values_on_disk(MEMORY_BYTES).ready();
     // The node's announcement precedes any later write.
     crate::growth::await_level(cluster.debug(0));
+    // These fill the cache.
+    let keys = Vec::from_iter((0..600).map(|number| format!("value{number}")));
+    keys.iter().for_each(|key| ask::<()>(&cluster, 0, &["SETRANGE", key, "1000000", "x"]));
+    keys.iter().for_each(|key| ask::<()>(&cluster, 0, &["GETRANGE", key, "0", "-1"]));
     refuses_searches_until_the_documents_are_deleted(cluster, &["huge"]);
 }
 
@@ -258,7 +262,7 @@ fn json_paths_that_select_millions_of_values_stay_within_the_memory() {
         let refusal = redis::cmd(command).arg(&["many", "$.many[*]"]).exec(&mut cluster.connect(0));
         assert!(format!("{refusal:?}").contains("selects more than"), "{refusal:?}");
     }
-    assert_eq!(ask::<u64>(&cluster, 0, &["JSON.DEL", "many", "$.many[0:1048576]"]), 1 << 20);
+    assert_eq!(ask::<u64>(&cluster, 0, &["JSON.DEL", "many", "$.many[0:524288]"]), 1 << 19);
     let texts = format!(r#"{{"texts":["{}"]}}"#, "x".repeat(1 << 20));
     ask::<()>(&cluster, 0, &["JSON.SET", "texts", "$", &texts]);
     let search = ["index", "*", "RETURN", "1", "t", "DIALECT", "3"];

@@ -19,7 +19,7 @@ pub struct Memory {
     pub bytes: u64,
     /// The size of its indexes. Replicas differ in that, so only they can tell.
     pub index_bytes: u64,
-    /// The replicas that share the memory, with this one.
+    /// The replicas that share the memory, with this one. A cache of values counts as one, since it yields only between entries.
     pub groups: u64,
     /// Whether it keeps its values on disk.
     pub is_on_disk: bool,

@@ -458,6 +458,7 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
     fn flush(&mut self, ctx: &mut Context<Self>) {
         if self.driver.core().machine().signals().has_chores {
             self.driver.core_mut().state_mut().0.notify(Input::Chore, &mut Effects::default());
+            self.shell.checkpoints.observe(self.driver.core_mut().state_mut().0, &self.shell.ports);
             // The chores may have stopped at their part of the memory.
             if !self.driver.core().machine().signals().has_chores && self.backlog.is_none() {
                 self.charge_data();

@@ -177,7 +177,7 @@ impl ColdValues<Command, Reply> for Machine {
             let memory = |NodeCapacity { bytes, groups }| crate::Memory {
                 bytes: bytes.saturating_sub(key_bytes),
                 index_bytes,
-                groups,
+                groups: groups + u64::from(is_on_disk),
                 is_on_disk,
             };
             let own = (node, capacity.map(memory));

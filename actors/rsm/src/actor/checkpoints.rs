@@ -23,6 +23,8 @@ use crate::{
     sessions::Scopes,
 };
 
+/// The cold tier is not told of a smaller change of the fixed bytes.
+const REPORTED_BYTES_MIN: u64 = 1 << 20;
 /// Commands that bring long values back are slowed by up to this further factor.
 const GROWTH_MAX: u64 = 256;
 /// A node with values on disk keeps at most this many times the usual log, since its state may exceed its memory.
@@ -41,6 +43,8 @@ pub(crate) struct Checkpoints {
     /// What the machine's `ColdValues` have last reported.
     unpaged_bytes: u64,
     limit_bytes: u64,
+    /// The resident bytes that the cold tier knows of, and their fixed part.
+    reported_bytes: (u64, u64),
     /// The checkpoint being written.
     saving: Option<Position>,
     /// Node uptime when that checkpoint started.
@@ -95,6 +99,7 @@ impl Checkpoints {
             grown_bytes: 0,
             unpaged_bytes: 0,
             limit_bytes: 0,
+            reported_bytes: (0, 0),
             saving: None,
             started_at: Duration::ZERO,
             credit: None,
@@ -219,6 +224,12 @@ impl Checkpoints {
         let Some((tier, values)) = ports.cold.as_ref().zip(replica.cold_values()) else { return };
         let before = std::mem::replace(&mut self.unpaged_bytes, values.unpaged_bytes());
         self.grown_bytes = (self.grown_bytes + self.unpaged_bytes).saturating_sub(before);
+        // The cache yields to an index that grows. The log's bound covers the values that await a checkpoint.
+        let (resident, fixed) = self.reported_bytes;
+        if values.fixed_bytes().abs_diff(fixed) > REPORTED_BYTES_MIN {
+            self.reported_bytes = (resident - fixed + values.fixed_bytes(), values.fixed_bytes());
+            tier.set_resident(&ports.config.checkpoints, self.reported_bytes.0);
+        }
         if std::mem::replace(&mut self.limit_bytes, values.limit_bytes()) != self.limit_bytes {
             tier.set_limit(&ports.config.checkpoints, self.limit_bytes);
         }
@@ -241,7 +252,8 @@ impl Checkpoints {
         self.is_unloading = was_unloading && values.unload();
         self.unpaged_bytes = values.unpaged_bytes();
         if !self.is_unloading {
-            tier.set_resident(&ports.config.checkpoints, values.resident_bytes());
+            self.reported_bytes = (values.resident_bytes(), values.fixed_bytes());
+            tier.set_resident(&ports.config.checkpoints, self.reported_bytes.0);
         }
         if was_unloading && !self.is_unloading {
             // The images that held these values before can go now.

@@ -171,11 +171,11 @@ impl Store {
         self.capacity().map(|capacity| ELEMENTS_MIN.max((capacity / CAPACITY_PER_ELEMENT) as usize))
     }
 
-    /// The values that a JSON path may select for a command that holds them all. Each takes twice as much as an element.
+    /// The values that a JSON path may select for a command that holds them all. Each may take as much as four elements.
     pub(crate) fn selected_values_max(&self) -> Option<usize> {
         let elements =
             if self.is_on_disk { Some(ELEMENTS_MIN) } else { self.logged_elements_max() };
-        elements.filter(|_| self.rules().has_capacity()).map(|elements| elements / 2)
+        elements.filter(|_| self.rules().has_capacity()).map(|elements| elements / 4)
     }
 
     /// The elements that the running command's reply may have. A read outside the log is built once, at one node.
