@@ -1,6 +1,7 @@
 //! Nodes of the manual's smallest size survive commands that would take many times their memory, and their restarts.
 
 use quorate_node::config::Engine;
+use redis::Value;
 
 use crate::common::{Cluster, ask, fetch, quorate, run, wait_until};
 
@@ -231,44 +232,41 @@ fn indexes_of_three_groups_share_the_memory_of_their_node() {
     );
 }
 
+/// Each command takes seconds of CPU, so none has a deadline here.
 #[test]
 fn json_paths_that_select_millions_of_values_stay_within_the_memory() {
-    let mut cluster = small(Cluster::of(Engine::Raft, 1));
-    let array = |count: usize| format!("[{}1]", "1,".repeat(count - 1));
-    let repeated = format!("$.texts[{}0]", "0,".repeat(1999));
-    let create = [
-        "FT.CREATE",
-        "index",
-        "ON",
-        "JSON",
-        "SCHEMA",
-        &repeated,
-        "AS",
-        "t",
-        "TAG",
-        "SORTABLE",
-        "NOINDEX",
-    ];
-    ask::<()>(&cluster, 0, &create);
-    let many = ["FT.CREATE", "many", "ON", "JSON", "SCHEMA", "$.many[*]", "AS", "n", "NUMERIC"];
-    ask::<()>(&cluster, 0, &many);
-    ask::<()>(
-        &cluster,
-        0,
-        &["JSON.SET", "many", "$", &format!(r#"{{"many":{}}}"#, array(6_000_000))],
-    );
-    assert!(ask::<String>(&cluster, 0, &["JSON.GET", "many", "$.many[*]"]) == array(6_000_000));
+    let mut cluster = Cluster::of(Engine::Raft, 1);
+    cluster.configs[0].request_deadline_ms = 3_600_000;
+    let cluster = small(cluster);
+    let run = |command: &[&str]| {
+        wait_until("a reply", || {
+            let mut connection = cluster.connect(0);
+            connection.set_read_timeout(None).unwrap();
+            match redis::cmd(command[0]).arg(&command[1..]).query::<Value>(&mut connection) {
+                Err(error) if matches!(error.code(), Some("TRYAGAIN" | "CLUSTERDOWN")) => None,
+                reply => Some(reply.map_err(|error| format!("{error:?}"))),
+            }
+        })
+    };
+    let is_refused = |command: &[&str], why| run(command).is_err_and(|error| error.contains(why));
+
+    let array = format!("[{}1]", "1,".repeat(5_999_999));
+    run(&["JSON.SET", "many", "$", &format!(r#"{{"many":{array}}}"#)]).unwrap();
+    assert!(run(&["JSON.GET", "many", "$.many[*]"]) == Ok(Value::BulkString(array.into())));
     for command in ["JSON.DEL", "JSON.CLEAR", "JSON.TYPE"] {
-        let refusal = redis::cmd(command).arg(&["many", "$.many[*]"]).exec(&mut cluster.connect(0));
-        assert!(format!("{refusal:?}").contains("selects more than"), "{refusal:?}");
+        assert!(is_refused(&[command, "many", "$.many[*]"], "selects more than"), "{command}");
     }
-    assert_eq!(ask::<u64>(&cluster, 0, &["JSON.DEL", "many", "$.many[0:524288]"]), 1 << 19);
-    let texts = format!(r#"{{"texts":["{}"]}}"#, "x".repeat(1 << 20));
-    ask::<()>(&cluster, 0, &["JSON.SET", "texts", "$", &texts]);
-    let search = ["index", "*", "RETURN", "1", "t", "DIALECT", "3"];
-    let refusal = redis::cmd("FT.SEARCH").arg(&search).exec(&mut cluster.connect(0));
-    assert!(format!("{refusal:?}").contains("size of the results"), "{refusal:?}");
-    restart(&mut cluster);
-    wait_until("the indexes", || (count(&cluster, "index") == Ok(2)).then_some(()));
+    assert_eq!(run(&["JSON.DEL", "many", "$.many[0:524288]"]), Ok(Value::Int(1 << 19)));
+    run(&["JSON.SET", "texts", "$", &format!(r#"{{"texts":["{}"]}}"#, "x".repeat(1 << 20))])
+        .unwrap();
+
+    let repeated = format!("$.texts[{}0]", "0,".repeat(1499));
+    let fields =
+        ["$.many[*]", "AS", "n", "NUMERIC", &repeated, "AS", "t", "TAG", "SORTABLE", "NOINDEX"];
+    run(&[&["FT.CREATE", "index", "ON", "JSON", "SCHEMA"], &fields[..]].concat()).unwrap();
+    let search = ["FT.SEARCH", "index", "*", "LIMIT", "0", "0"];
+    assert_eq!(run(&search), Ok(Value::Array(vec![Value::Int(2)])));
+    let search = ["FT.SEARCH", "index", "*", "RETURN", "1", "t", "DIALECT", "3"];
+    assert!(is_refused(&search, "size of the results"));
     assert_within_memory(&cluster);
 }

@@ -1,4 +1,4 @@
-"""Counts in pipelines with redis-py's default settings, until standard input ends.
+"""Counts in pipelines with redis-py's default retries, until standard input ends.
 
 python resending.py ADDRESS prints, for each key, the increments that it has asked for, and those that were confirmed.
 """
@@ -15,7 +15,8 @@ lines: list[str] = []
 
 
 def count(length: int, is_transaction: bool) -> None:
-    store, key = redis.Redis(HOST, int(PORT)), f"count:{length}:{is_transaction}"
+    # The library also sends again after its own timeout, which no server can prevent.
+    store, key = redis.Redis(HOST, int(PORT), socket_timeout=None), f"count:{length}:{is_transaction}"
     asked = confirmed = 0
     while not done.wait(0.005):
         pipeline = store.pipeline(transaction=is_transaction)
