@@ -309,7 +309,7 @@ fn invalid_membership_changes_are_refused_with_a_reason(engine: Engine) {
         assert!(matches!(code, Some(1 | 3)), "{said}");
         (code == Some(1)).then_some(said)
     });
-    assert!(said.contains("nothing was changed"), "{said}");
+    assert!(said.contains("was not executed"), "{said}");
     cluster.start(1);
     change(via, &["remove", "2"]);
     ended(&mut cluster, 1);
