@@ -257,7 +257,7 @@ async fn take_envelopes(
     decoder: &mut Decoder,
 ) -> bool {
     let (peer, mut unreadable_logged) = (guest.member.node, false);
-    let mut incomplete_since = None;
+    let (mut incomplete_since, mut has_clocks) = (None, false);
     loop {
         let arrived = decoder.held();
         loop {
@@ -283,7 +283,10 @@ async fn take_envelopes(
                         hub.alarm(peer, text);
                     }
                 }
-                Ok(Some(Frame::Clock(stamp_ms))) => hub.clock.observe(stamp_ms),
+                Ok(Some(Frame::Stamp(stamp_ms))) => hub.node.hybrid_clock().observe(stamp_ms),
+                Ok(Some(Frame::Clocks(clocks))) => {
+                    hub.on_clocks(peer, clocks, !std::mem::replace(&mut has_clocks, true))
+                }
                 Ok(Some(Frame::Commits(commits))) => {
                     hub.retained.copies.on_commits(guest.member, commits)
                 }

@@ -104,6 +104,10 @@ impl Transport for ClusterHandle {
     fn send(&self, envelope: Envelope) {
         self.mailbox.send(envelope.from, Message::Send(envelope));
     }
+
+    fn protocol(&self, node: NodeId) -> Option<Protocol> {
+        self.counters.of(node.machine()).protocol()
+    }
 }
 
 /// Starts the cluster actor of a node on the current thread, which must run a
@@ -140,7 +144,7 @@ pub fn spawn(node: &Node, config: Config) -> ClusterHandle {
             inboxes.clone(),
             save_pins.clone(),
             counted.clone(),
-            ctx.node().hybrid_clock().clone(),
+            ctx.node().clone(),
             quorate_runtime::Rng::new(ctx.rng().number()),
         );
         Cluster {

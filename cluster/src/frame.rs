@@ -8,6 +8,7 @@
 //!   Envelope   4  class: u8  from: role u8, group u32, node u32  to: the same  message: the rest
 //!   Outdated 5  magic: 4 bytes  version: u16  rmp-serde of `Outdated`, by names
 //!   Commits  6  count: u64
+//!   Clocks   7  wall time: u64  uptime: u64  echo: u64
 //! ```
 //!
 //! The version in the header is the oldest protocol that the sender supports. The newest is a field
@@ -54,6 +55,7 @@ const REFUSE: u8 = 3;
 const ENVELOPE: u8 = 4;
 const OUTDATED: u8 = 5;
 const COMMITS: u8 = 6;
+const CLOCKS: u8 = 7;
 
 /// The first frame of a connection, from the node that opened it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +108,17 @@ pub struct Outdated {
     pub is_expelled: bool,
 }
 
+/// A node's clocks at one moment, in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Clocks {
+    /// Its Unix time.
+    pub wall_ms: u64,
+    /// Its uptime.
+    pub uptime_ms: u64,
+    /// The receiver's uptime was at least this: what it has last sent, and the time since that arrived. 0 if it has sent none.
+    pub echo_ms: u64,
+}
+
 /// A decoded frame that borrows from the receive buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
@@ -124,7 +137,9 @@ pub enum Frame<'a> {
     /// depend on those commits.
     Commits(u64),
     /// The latest stamp of the sender's hybrid clock. It precedes the envelopes that depend on what has that stamp.
-    Clock(u64),
+    Stamp(u64),
+    /// The sender's clocks. Requires [`Protocol::WALL_CLOCKS`].
+    Clocks(Clocks),
     /// A message for an actor.
     Envelope {
         /// The sender.
@@ -147,7 +162,8 @@ impl Frame<'_> {
             Frame::Refuse { .. } => "Refuse",
             Frame::Outdated(_) => "Outdated",
             Frame::Commits(_) => "Commits",
-            Frame::Clock(_) => "Clock",
+            Frame::Stamp(_) => "Stamp",
+            Frame::Clocks(_) => "Clocks",
             Frame::Envelope { .. } => "Envelope",
         }
     }
@@ -218,8 +234,15 @@ pub fn encode_commits(commits: u64, out: &mut Vec<u8>) {
     out.put_u64_le(commits);
 }
 
-/// Appends a [`Frame::Clock`] of `me`. It is encoded as an envelope for a cluster actor.
-pub fn encode_clock(me: NodeId, stamp_ms: u64, out: &mut Vec<u8>) {
+/// Appends a [`Frame::Clocks`].
+pub fn encode_clocks(Clocks { wall_ms, uptime_ms, echo_ms }: Clocks, out: &mut Vec<u8>) {
+    out.put_u32_le(1 + 3 * 8);
+    out.put_u8(CLOCKS);
+    [wall_ms, uptime_ms, echo_ms].into_iter().for_each(|ms| out.put_u64_le(ms));
+}
+
+/// Appends a [`Frame::Stamp`] of `me`. It is encoded as an envelope for a cluster actor.
+pub fn encode_stamp(me: NodeId, stamp_ms: u64, out: &mut Vec<u8>) {
     let name = Name::of_node(me, Role::Cluster);
     encode_parts((name, name), Class::Request, &stamp_ms.to_le_bytes(), out);
 }
@@ -355,6 +378,13 @@ pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
             let count = body[1..].try_into().map_err(|_| FrameError::Truncated)?;
             Ok(Frame::Commits(u64::from_le_bytes(count)))
         }
+        Some(&CLOCKS) => {
+            let (&[wall, uptime, echo], []) = body[1..].as_chunks() else {
+                return Err(FrameError::Truncated);
+            };
+            let [wall_ms, uptime_ms, echo_ms] = [wall, uptime, echo].map(u64::from_le_bytes);
+            Ok(Frame::Clocks(Clocks { wall_ms, uptime_ms, echo_ms }))
+        }
         Some(&other) => Err(FrameError::UnknownKind(other)),
     }
 }
@@ -402,7 +432,7 @@ fn decode_envelope(body: &[u8]) -> Result<Frame<'_>, FrameError> {
     };
     let (from, to) = (get_name(&mut header)?, get_name(&mut header)?);
     Ok(match body.try_into() {
-        Ok(stamp) if to.role == Role::Cluster => Frame::Clock(u64::from_le_bytes(stamp)),
+        Ok(stamp) if to.role == Role::Cluster => Frame::Stamp(u64::from_le_bytes(stamp)),
         _ => Frame::Envelope { from, to, class, body },
     })
 }

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_protocol::{Member, Name, NodeId, Role};
-use quorate_runtime::{BusyLinks, Class, Envelope, HybridClock, Mailbox, Rng, Sender};
+use quorate_runtime::{BusyLinks, Class, Envelope, Mailbox, Node, Rng, Sender};
 use quorate_tls::Encryption;
 use tokio::{
     sync::Notify,
@@ -25,6 +25,7 @@ use crate::{
     counters::{Counters, DropReason, NOBODY},
     delay::DelayLine,
     faults::{Faults, Verdict},
+    frame::Clocks,
     frame::ENVELOPE_OVERHEAD,
     handshake::{Identity, PinState, Pins, Refusal},
     inboxes::Inboxes,
@@ -85,7 +86,7 @@ pub(crate) struct Hub {
     queues: RefCell<BTreeMap<NodeId, Rc<Queue>>>,
     pub(crate) delays: DelayLine<Delayed>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) clock: Arc<HybridClock>,
+    pub(crate) node: Node,
     mailbox: Mailbox<Message>,
     inboxes: Inboxes,
     save_pins: Sender<Vec<Member>>,
@@ -106,7 +107,7 @@ impl Hub {
         inboxes: Inboxes,
         save_pins: Sender<Vec<Member>>,
         counters: Arc<Counters>,
-        clock: Arc<HybridClock>,
+        node: Node,
         rng: Rng,
     ) -> Self {
         retained.epoch.set(retained.epoch.get() + 1);
@@ -121,7 +122,7 @@ impl Hub {
             queues: RefCell::default(),
             delays: DelayLine::new(),
             counters,
-            clock,
+            node,
             mailbox,
             inboxes,
             save_pins,
@@ -265,6 +266,28 @@ impl Hub {
         readable
     }
 
+    /// Handles a peer's clocks. The first ones of a connection get a prompt answer, so both nodes know the time when they serve.
+    pub(crate) fn on_clocks(&self, peer: NodeId, clocks: Clocks, is_first: bool) {
+        if clocks.echo_ms > 0 {
+            self.node.read_clock_of(peer, clocks.wall_ms, clocks.echo_ms);
+        }
+        let Some(queue) = self.queue(peer) else { return };
+        queue.peer_uptime.set(Some((clocks.uptime_ms, Instant::now())));
+        if is_first {
+            queue.want_clock_reading();
+        }
+    }
+
+    /// This node's clocks, for a peer.
+    pub(crate) fn clocks_for(&self, queue: &Queue) -> Clocks {
+        let echo = |(uptime_ms, since): (u64, Instant)| {
+            uptime_ms.saturating_add(since.elapsed().as_millis() as u64)
+        };
+        let echo_ms = queue.peer_uptime.get().map_or(0, echo);
+        let (wall_ms, uptime_ms) = self.node.both_clocks_ms();
+        Clocks { wall_ms, uptime_ms, echo_ms }
+    }
+
     /// Delivers a message to its mailbox. Returns false if it cannot be decoded.
     fn deliver(&self, peer: NodeId, from: Name, to: Name, body: &[u8]) -> bool {
         let counters = self.counters.of(peer);
@@ -322,7 +345,7 @@ impl Hub {
     pub(crate) async fn report_commits(self: Rc<Self>) {
         loop {
             tokio::time::sleep(REPORT_INTERVAL).await;
-            self.queues.borrow().values().for_each(|queue| queue.filled.notify_one());
+            self.queues.borrow().values().for_each(|queue| queue.want_clock_reading());
             self.retained.copies.save();
         }
     }

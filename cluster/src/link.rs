@@ -243,7 +243,9 @@ pub(crate) async fn read_opening(
             Some(Frame::Welcome(welcome)) => return Ok(Opening::Welcome(welcome)),
             Some(Frame::Refuse { reason }) => return Ok(Opening::Refuse(reason)),
             Some(Frame::Outdated(outdated)) => return Ok(Opening::Outdated(outdated)),
-            Some(Frame::Envelope { .. } | Frame::Commits(_) | Frame::Clock(_)) => {
+            Some(
+                Frame::Envelope { .. } | Frame::Commits(_) | Frame::Stamp(_) | Frame::Clocks(_),
+            ) => {
                 return Err(OpeningError::NoOpening);
             }
             None => {}
@@ -258,7 +260,7 @@ pub(crate) async fn read_opening(
 /// Writes until the link is lost, and returns the reason. The envelopes wait in the queue while its connection is renewed.
 async fn carry(hub: &Hub, queue: &Queue, mut stream: Stream, protocol: Protocol) -> String {
     loop {
-        if let Some(reason) = write_all(hub, queue, &mut stream).await {
+        if let Some(reason) = write_all(hub, queue, &mut stream, protocol).await {
             return reason;
         }
         // The peer closes once it has read everything.
@@ -278,11 +280,17 @@ async fn carry(hub: &Hub, queue: &Queue, mut stream: Stream, protocol: Protocol)
 }
 
 /// Writes until the connection ends, and returns the reason; or `None`, when it has to be renewed.
-async fn write_all(hub: &Hub, queue: &Queue, stream: &mut Stream) -> Option<String> {
+async fn write_all(
+    hub: &Hub,
+    queue: &Queue,
+    stream: &mut Stream,
+    protocol: Protocol,
+) -> Option<String> {
     let (mut reader, mut writer) = split(&mut stream.io);
     let mut out = Vec::new();
     let mut unexpected = [0; 16];
     let (mut reported, mut stamp_ms) = (0, 0);
+    queue.sends_clocks.set(true);
     loop {
         if queue.hang_up.get() {
             return Some("the peer may be at another address".into());
@@ -299,9 +307,12 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: &mut Stream) -> Option<Stri
             frame::encode_commits(commits, &mut out);
             reported = commits;
         }
-        let (latest_ms, start) = (hub.clock.latest_ms(), out.len());
+        if queue.sends_clocks.take() && protocol >= Protocol::WALL_CLOCKS {
+            frame::encode_clocks(hub.clocks_for(queue), &mut out);
+        }
+        let (latest_ms, start) = (hub.node.hybrid_clock().latest_ms(), out.len());
         if latest_ms != stamp_ms {
-            frame::encode_clock(hub.me(), latest_ms, &mut out);
+            frame::encode_stamp(hub.me(), latest_ms, &mut out);
         }
         let before = out.len();
         queue.drain(&mut out);

@@ -38,6 +38,10 @@ pub(crate) struct Queue {
     pub(crate) hang_up: Cell<bool>,
     /// Whether the link must get another connection, without losing an envelope.
     pub(crate) renew: Cell<bool>,
+    /// Whether the link must send this node's clocks.
+    pub(crate) sends_clocks: Cell<bool>,
+    /// The uptime that the peer has last sent, in milliseconds, and when it arrived.
+    pub(crate) peer_uptime: Cell<Option<(u64, tokio::time::Instant)>>,
     counters: Arc<PeerCounters>,
     bounds: Bounds,
     state: RefCell<State>,
@@ -101,12 +105,14 @@ impl Queue {
         counters.set_protocol(None);
         let (addresses, removed) = (RefCell::new(peer.addresses.clone()), Cell::new(peer.removed));
         let turns = Cell::new(0);
-        let (dialled, hang_up, renew) = Default::default();
+        let (dialled, hang_up, renew, sends_clocks, peer_uptime) = Default::default();
         Queue {
             peer: peer.node,
             dialled,
             hang_up,
             renew,
+            sends_clocks,
+            peer_uptime,
             addresses,
             turns,
             removed,
@@ -142,6 +148,12 @@ impl Queue {
         self.renew.set(false);
         self.dialled.replace(self.address());
         self.address()
+    }
+
+    /// Wakes the link, and has it send this node's clocks.
+    pub(crate) fn want_clock_reading(&self) {
+        self.sends_clocks.set(true);
+        self.filled.notify_one();
     }
 
     pub(crate) fn is_linked(&self) -> bool {

@@ -157,7 +157,7 @@ follow operate/kubernetes.md 'kubectl rollout status'
 follow operate/kubernetes.md 'kubectl get secret'
 log_in
 wait_for 'three nodes' is_whole 3
-ask bench --keys 20000 --fill --pipeline 16 --seconds 0.1 --warmup 0 >/dev/null
+ask bench --keys 20000 --fill --pipeline 16 --seconds 2 --warmup 0 >/dev/null
 append &
 appending=$!
 check 3 'installed'

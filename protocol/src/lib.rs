@@ -25,6 +25,7 @@ mod rules;
 mod sharding;
 mod text;
 mod version;
+mod wall_time;
 
 pub use crate::configuration::{
     Address, Change, ChangeError, Configuration, Division, EXPECTED_MAX, Generation,
@@ -45,3 +46,4 @@ pub use quorum::is_majority;
 pub use rules::Rules;
 pub use sharding::ShardingStage;
 pub use version::{FeatureLevel, Protocol};
+pub use wall_time::WallTime;

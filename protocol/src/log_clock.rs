@@ -13,7 +13,7 @@
 //! A new leader also counts the time during which the group had no leader. On Raft the leader has
 //! all earlier entries, so it measures from the last timestamp that it received. On Paxos each
 //! acceptor does the same, and the leader takes the lowest value from its majority. A restart loses
-//! the measurement, and keys then expire that much later.
+//! the measurement, so the rsm then counts the downtime by the nodes' agreed wall clock.
 //!
 //! In logs of feature level 0, each replica has timestamped its own batches.
 

@@ -42,6 +42,9 @@ pub trait WireMessage: Message + Serialize + DeserializeOwned {
     fn protocol(&self) -> Protocol {
         Protocol::OLDEST
     }
+
+    /// Leaves out what a node with this protocol cannot decode.
+    fn lower_to(&mut self, _protocol: Protocol) {}
 }
 
 /// Names the kinds of a message enum: `kinds!(Message { Prepare, Accept })`. The match is

@@ -392,10 +392,16 @@ bugs! {
     IndexStale = "index-stale",
     /// A group gives its part of a search without checking what has changed since the first round.
     SearchReadOnce = "search-read-once",
-    /// A group drops the element of a waiter whose node does not take it.
-    ParcelDropped = "parcel-dropped",
-    /// A group keeps an element for its waiter after the node has taken it.
-    ParcelKept = "parcel-kept",
+    /// A group counts a woken waiter for ever, although it has left without its element.
+    WakeNotPassedOn = "wake-not-passed-on",
+    /// A push hands its element to a waiter, and the group puts that back if the waiter's node does not take it.
+    ElementPutBack = "element-put-back",
+    /// A refusal asks for a retry, although other writes of its pipeline take effect.
+    PipelineRefusedInPart = "pipeline-refused-in-part",
+    /// A write takes effect however late it reaches the log.
+    ExpiredWriteApplied = "expired-write-applied",
+    /// A group takes the time from the clock of each client's node.
+    OwnClockTrusted = "own-clock-trusted",
 }
 
 impl fmt::Display for Bug {

@@ -78,4 +78,12 @@ rules! {
     14: has_capacity,
     /// A long session moves in several chunks.
     14: cuts_sessions,
+    /// Entries carry the nodes' agreed wall time. Requests expire by it, and commands take their time from it.
+    14: has_wall_clock,
+    /// A client's session keeps a reply of any length, and knows which command it belongs to.
+    14: keeps_all_replies,
+    /// A push only wakes waiters, which then take their elements themselves.
+    14: wakes_waiters,
+    /// Other groups match the pattern of `KEYS` themselves, and say whether their disks are full.
+    14: asks_all_groups,
 }

@@ -14,7 +14,7 @@ use crate::Rules;
 /// | protocol | release | new in it |
 /// |--:|---|---|
 /// | 25 | 703eccf6 | |
-/// | 26 | unreleased | queries of debug endpoints for a caller without a login |
+/// | 26 | unreleased | queries of debug endpoints for a caller without a login; readings of clocks, requests that expire, full disks in loans, and loans that end by themselves |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -26,6 +26,10 @@ impl Protocol {
     pub const NEWEST: Protocol = Protocol(26);
     /// The first protocol in which debug endpoints tell each other that a caller has no login.
     pub const ANONYMOUS_QUERIES: Protocol = Protocol(26);
+    /// The first protocol in which nodes compare their wall clocks, and requests expire.
+    pub const WALL_CLOCKS: Protocol = Protocol(26);
+    /// The first protocol in which a lender says that its disks are full, and a loan may end by itself.
+    pub const LOANS_OF_LEVEL_14: Protocol = Protocol(26);
 }
 
 /// Determines which commands a group's log may hold, and how they are applied.

@@ -29,6 +29,7 @@
 //! - `Stats`, `Timings`, the `Tracer` and the lists of busy links and nodes are memory shared between threads. They are the
 //!   one exception, since they describe actors that cannot answer.
 
+mod agreed_clock;
 mod busy_links;
 mod busy_nodes;
 mod clock;
@@ -49,6 +50,7 @@ mod timings;
 mod trace;
 mod wire;
 
+pub use agreed_clock::AgreedTime;
 pub use busy_links::BusyLinks;
 pub use busy_nodes::BusyNodes;
 pub use clock::HybridClock;

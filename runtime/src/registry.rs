@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::lock::lock;
 use crate::{
+    agreed_clock::{AgreedClock, AgreedTime},
     busy_links::BusyLinks,
     busy_nodes::BusyNodes,
     clock::HybridClock,
@@ -121,6 +122,7 @@ struct Shared {
     jumped_ms: AtomicI64,
     /// The system clock, if the node uses one.
     clock: OnceLock<fn() -> u64>,
+    agreed_clock: Mutex<AgreedClock>,
     hybrid_clock: Arc<HybridClock>,
     busy_links: Arc<BusyLinks>,
     busy_nodes: Mutex<BusyNodes>,
@@ -161,6 +163,7 @@ impl Node {
             wall_ms,
             jumped_ms: AtomicI64::new(0),
             clock: OnceLock::new(),
+            agreed_clock: Mutex::default(),
             hybrid_clock: Arc::default(),
             busy_links: Arc::default(),
             busy_nodes: Mutex::default(),
@@ -193,6 +196,32 @@ impl Node {
         let since_start = || self.0.wall_ms + self.uptime().as_millis() as u64;
         let now = self.0.clock.get().map_or_else(since_start, |clock| clock());
         now.saturating_add_signed(self.0.jumped_ms.load(Relaxed))
+    }
+
+    /// The wall time on which most nodes agree.
+    pub fn agreed_time(&self) -> AgreedTime {
+        let mut clock = lock(&self.0.agreed_clock);
+        let (wall_ms, uptime_ms) = self.both_clocks_ms();
+        clock.now(wall_ms, uptime_ms)
+    }
+
+    /// The wall time and the uptime of one moment. A thread that is descheduled between them would see its clock jump.
+    pub fn both_clocks_ms(&self) -> (u64, u64) {
+        loop {
+            let (before, wall_ms, after) = (self.uptime(), self.wall_ms(), self.uptime());
+            if after - before < Duration::from_millis(1) {
+                return (wall_ms, after.as_millis() as u64);
+            }
+        }
+    }
+
+    /// Notes that a peer's clock has shown `wall_ms` since this node's uptime was `asked_ms`.
+    pub fn read_clock_of(&self, peer: NodeId, wall_ms: u64, asked_ms: u64) {
+        let now_ms = self.uptime().as_millis() as u64;
+        // A later one was asked by a former process.
+        if asked_ms <= now_ms {
+            lock(&self.0.agreed_clock).read(peer, wall_ms, (asked_ms, now_ms));
+        }
     }
 
     /// Reads wall time from the system clock, which can be adjusted and keeps running during

@@ -50,6 +50,11 @@ fn envelope<M: WireMessage>(from: Name, to: Name, message: &M, body: Bytes) -> E
 pub trait Transport: Send + Sync {
     /// Sends an envelope. Never blocks.
     fn send(&self, envelope: Envelope);
+
+    /// The protocol of the link to a node, while that is known.
+    fn protocol(&self, _node: NodeId) -> Option<Protocol> {
+        None
+    }
 }
 
 /// Why bytes that came from another node were refused.
@@ -290,7 +295,7 @@ impl<M: WireMessage> Directory<M> {
     }
 
     /// Sends to the actor of `group` on `node`.
-    pub fn send(&self, from: Name, group: GroupId, node: NodeId, message: M) {
+    pub fn send(&self, from: Name, group: GroupId, node: NodeId, mut message: M) {
         let mut entries = lock(&self.entries);
         let Entries { here, nodes, diverted, reaches } = &mut *entries;
         // A replica that is about to be dropped still gets the messages that it sends to itself.
@@ -306,6 +311,9 @@ impl<M: WireMessage> Directory<M> {
         };
         if node != self.node {
             drop(entries);
+            if message.protocol() > Protocol::OLDEST {
+                message.lower_to(self.transport.protocol(node).unwrap_or(Protocol::NEWEST));
+            }
             Link::new(group, self.role, self.transport.clone()).send(from, node, &message);
         } else if let Some(mailbox) = here.get(&group).cloned() {
             drop(entries);

@@ -76,8 +76,9 @@ fn frame_encoded(frame: &Frame<'_>) -> Vec<u8> {
         Frame::Welcome(welcome) => frame::encode_welcome(welcome, &mut out),
         Frame::Refuse { reason } => frame::encode_refuse(reason, &mut out),
         Frame::Outdated(outdated) => frame::encode_outdated(outdated, &mut out),
-        Frame::Clock(stamp_ms) => frame::encode_clock(NodeId(1), *stamp_ms, &mut out),
+        Frame::Stamp(stamp_ms) => frame::encode_stamp(NodeId(1), *stamp_ms, &mut out),
         Frame::Commits(commits) => frame::encode_commits(*commits, &mut out),
+        Frame::Clocks(clocks) => frame::encode_clocks(*clocks, &mut out),
         Frame::Envelope { from, to, class, body } => {
             let body = Bytes::copy_from_slice(body);
             let (class, protocol) = (*class, Protocol::OLDEST);
@@ -326,7 +327,7 @@ pub(super) fn kvservers() -> Target {
     let request =
         |command| Request { client_id: 1 << 60, serial: 9, acked_below: 8, after: 7, command };
     let requests = ops().into_iter().map(request).map(|request| (request.serial << 16, request));
-    let serve = ToKvServer::Serve { number: 1, requests: requests.collect() };
+    let serve = ToKvServer::Serve { number: 1, requests: requests.collect(), expires_ms: 0 };
     messages([vec![serve], super::loans::exchange().messages].concat())
 }
 

@@ -48,16 +48,16 @@ fn comparable(mut heard: Heard, leeway: Leeway) -> Heard {
     heard
 }
 
-/// Plays one seed, and counts what the clients have heard.
+/// Plays one seed, and counts what the clients have heard. Returns the number of its steps.
 fn play(
     sides: &mut [Side; 2],
     seed: u64,
     has_groups: bool,
     counts: &mut BTreeMap<String, u64>,
-) -> Result<(), String> {
+) -> Result<u64, String> {
     sides.iter_mut().for_each(Side::reset);
     let (mut steps, mut story) = (Steps::new(seed, has_groups), String::new());
-    for _ in 0..STEPS_PER_SEED {
+    for played in 0..STEPS_PER_SEED {
         let [redis, ours] = &mut *sides;
         let step = steps.next(&redis.busy());
         story += &format!("{step}\n");
@@ -65,6 +65,10 @@ fn play(
         let was_busy = redis.busy();
         redis.run(&step);
         let expected = redis.hear(&step, None);
+        let woken = was_busy.iter().zip(redis.busy()).filter(|(was, is)| **was && !is).count();
+        if step.races_with(woken, was_busy.iter().filter(|it| **it).count()) {
+            return Ok(played + 1);
+        }
         ours.run(&step);
         let found = ours.hear(&step, Some(&expected));
         for (client, (expected, found)) in expected.into_iter().zip(found).enumerate() {
@@ -81,7 +85,7 @@ fn play(
             *counts.entry(step.to_string().chars().take(5).collect()).or_default() += 1;
         }
     }
-    Ok(())
+    Ok(STEPS_PER_SEED)
 }
 
 fn matches_redis(cluster: &Cluster, nodes: [usize; 3], first_seed: u64) {
@@ -93,11 +97,11 @@ fn matches_redis(cluster: &Cluster, nodes: [usize; 3], first_seed: u64) {
     let (steps, first_seed) =
         (setting("QUORATE_RANDOM").unwrap_or(2000), setting("QUORATE_SEED").unwrap_or(first_seed));
     let mut counts = BTreeMap::new();
-    let seeds = (first_seed..).take(steps.div_ceil(STEPS_PER_SEED) as usize);
-    let differences =
-        seeds.filter_map(|seed| play(&mut sides, seed, has_groups, &mut counts).err());
-    let differences = Vec::from_iter(differences.take(3));
-    assert!(differences.is_empty(), "{}", differences.join("\n\n"));
+    let (mut seeds, mut played) = (first_seed.., 0);
+    while played < steps {
+        let outcome = play(&mut sides, seeds.next().unwrap(), has_groups, &mut counts);
+        played += outcome.unwrap_or_else(|difference| panic!("{difference}"));
+    }
     println!("{steps} steps of {CLIENTS} clients: {counts:?}");
     let kinds =
         BTreeSet::from(["Events", "Invalidations", "Messages", "Replies", "pause", "recon"]);

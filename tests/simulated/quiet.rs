@@ -162,7 +162,10 @@ fn read_backlog_is_bounded_without_a_majority() {
                 };
                 let requests = (first..first + 1000).map(request).collect();
                 let (placing, reply) = (Placing::UntilApplied, reply.clone());
-                rsm.send(rsm.name(), ToRsm::Submit(Submit { requests, placing, reply }));
+                rsm.send(
+                    rsm.name(),
+                    ToRsm::Submit(Submit { requests, placing, expires_ms: 0, reply }),
+                );
                 world.sleep_ms(10).await;
             }
             let waiting = status(&world, alone).await.waiting;

@@ -524,8 +524,12 @@ fn pending_command_covered_by_a_fetched_checkpoint_is_answered_once() {
                 let command = command.into();
                 let request = Request { client_id: 77, serial, acked_below: 1, after: 0, command };
                 let requests = vec![(serial, request)];
-                let submit =
-                    Submit { requests, placing: Placing::UntilApplied, reply: reply.clone() };
+                let submit = Submit {
+                    requests,
+                    placing: Placing::UntilApplied,
+                    expires_ms: 0,
+                    reply: reply.clone(),
+                };
                 rsm.send(rsm.name(), ToRsm::Submit(submit));
                 world.sleep_ms(50).await;
             }

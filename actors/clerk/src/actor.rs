@@ -34,6 +34,7 @@ impl quorate_runtime::Message for Message {
         "Peer",
         "Busy",
         "Families",
+        "Follow",
     ];
 
     fn kind(&self) -> usize {
@@ -49,6 +50,7 @@ impl quorate_runtime::Message for Message {
             Inbound::Peer(..) => 8,
             Inbound::Busy => 9,
             Inbound::Families(_) => 10,
+            Inbound::Follow => 11,
         }
     }
 }
@@ -149,6 +151,7 @@ impl Clerk {
     fn update(&mut self, ctx: &Context<Self>) {
         self.driver.core_mut().await_readers(ctx.node().ledger().is_spent(Kind::Replies));
         let (total, now) = (ctx.node().busy_nodes().excused, ctx.uptime());
+        self.driver.core_mut().set_wall_time(ctx.node().agreed_time().bounds.latest_ms, now);
         let (known, since) = std::mem::replace(&mut self.excused, (total, now));
         if total > known {
             let was_busy = |node| ctx.node().busy_nodes().was_busy(node, since);

@@ -61,6 +61,8 @@ pub struct ClerkCore<U, A> {
     waits_changed: bool,
     sampler: Option<Sampler>,
     is_stopped: bool,
+    /// Whether it asks for each configuration, also without a local shardmaster.
+    follows_all: bool,
     /// When [`Timer::Patience`] fires.
     wakes_at: Option<Duration>,
 }
@@ -89,13 +91,14 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
             waits_changed: false,
             sampler: None,
             is_stopped: false,
+            follows_all: false,
             wakes_at: None,
         }
     }
 
-    /// Asks the local shardmaster, if there is one, for the next configuration.
+    /// Asks for the next configuration, if that needs no network or a user depends on it.
     pub fn follow_master(&mut self, out: &mut Out<Self>) {
-        if self.masters.has_local() {
+        if self.masters.has_local() || self.follows_all {
             self.ask_master(out);
         }
     }
@@ -138,6 +141,12 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     #[cfg_attr(not(feature = "actor"), expect(dead_code, reason = "only a running node knows it"))]
     pub(crate) fn await_readers(&mut self, awaits_readers: bool) {
         self.operations.await_readers(awaits_readers);
+    }
+
+    /// Says that the agreed wall time is at most `wall_ms` now. Writes expire by that clock (CLERK-13).
+    #[cfg_attr(not(feature = "actor"), expect(dead_code, reason = "only a running node knows it"))]
+    pub(crate) fn set_wall_time(&mut self, wall_ms: u64, now: Duration) {
+        self.operations.started_ms = Some(wall_ms.cast_signed() - now.as_millis() as i64);
     }
 
     fn sample(&mut self, ops: &[(u64, Order, Op)], now: Duration) {
@@ -218,8 +227,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         self.routes.expire_hints(out.now);
         while self.streams.has_changed() {
             let routes = &self.routes;
-            let is_sequencing = self.operations.is_sequencing();
-            let conditions = Conditions { routes, is_sequencing, now: out.now, limit };
+            let conditions = Conditions { routes, now: out.now, limit };
             for submission in self.streams.start(&conditions, &mut out.sends) {
                 match self.is_full() {
                     true => self.refuse(submission, Refusal::Busy, out),
@@ -335,6 +343,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     /// A broken link loses its answers, so the clerk retries without waiting for a timeout.
     fn on_link(&mut self, node: NodeId, is_up: bool, out: &mut Out<Self>) {
         self.routes.set_link(node, is_up);
+        self.follow_anew(out);
         if !is_up {
             // The process may have been paused for longer than servers keep its session (CLERK-6).
             self.give_up(out.now, Refusal::NoQuorum, out);
@@ -411,6 +420,13 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         out.sends.extend(self.masters.request(self.routes.number()));
     }
 
+    /// The last request of a clerk that follows a remote shardmaster may have been lost with that.
+    fn follow_anew(&mut self, out: &mut Out<Self>) {
+        if self.follows_all && !self.masters.has_local() {
+            self.ask_next_master(out);
+        }
+    }
+
     fn ask_next_master(&mut self, out: &mut Out<Self>) {
         self.masters.close_request();
         self.masters.turn();
@@ -468,6 +484,10 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
                 self.masters.close_request();
                 self.masters.prefer_local();
                 self.ask_master(out);
+            }
+            Inbound::Follow => {
+                self.follows_all = true;
+                self.follow_anew(out);
             }
             Inbound::Peer(node, is_up) => self.on_link(node, is_up, out),
             Inbound::Nodes(GroupId(0), nodes) => {

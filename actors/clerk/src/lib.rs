@@ -46,6 +46,11 @@
 //!     one. Held by `write_that_was_put_off_is_repeated_before_its_session_forgets_it`,
 //!     `operation_that_was_put_off_waits_for_readers_beyond_its_deadline_and_holds_up_no_other` and
 //!     `scripts_wait_for_older_operations_while_the_replicas_keep_long_replies`.
+//! CLERK-13. Each attempt of a write expires within half a second after the write's deadline. So a write that is given up takes
+//!     effect by then, or never. One that expires under load gets a later deadline. Held by
+//!     `write_with_an_unknown_outcome_never_overwrites_a_later_one`.
+//! CLERK-14. A blocking pop that may have taken an element is not given up, since its client is willing to wait. After its
+//!     deadline the clerk only asks for its outcome. Held by `element_reaches_a_worker_whose_node_is_cut_off_during_its_pop`.
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.

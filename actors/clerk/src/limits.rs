@@ -10,6 +10,11 @@ pub(crate) const AGE_MAX: Duration = Duration::from_millis(STALE_MS);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// An operation that waits at its coordinator is retried after this much silence, and has twice as long beyond its deadline.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// A write expires this long after its deadline, so that its last attempt has time too (CLERK-13). The rest of a second is for
+/// the error of the clocks.
+pub(crate) const EXPIRY_GRACE: Duration = Duration::from_millis(500);
+/// A write that waits at its coordinator is sent again this long before it expires.
+pub(crate) const RENEWAL: Duration = Duration::from_millis(1300);
 /// The number of a shard's writes after which its horizon advances. Twice as many replies still fit in a session.
 pub(crate) const HORIZON_STEP: usize = REPLIES_MAX * 3 / 8;
 /// The maximum number of pending calls.

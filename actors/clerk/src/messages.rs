@@ -31,6 +31,8 @@ pub enum Inbound<U, A> {
     Notice(Notice),
     /// From the node: its shardmaster has restarted and lost its waiters.
     MasterStarted,
+    /// From a user that redirects clients: it needs each new configuration, also for shards that it does not use.
+    Follow,
     /// From the node: it is stopping, so answer all waiters.
     Stop,
     /// From the node: the nodes of an unsharded store's group, of a group that has left, or of the

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate_kvserver::{
     HASH_SLOT_COUNT, KEY_BYTES_MAX, Message as ToServer, Op, Reply, VALUE_BYTES_MAX, Value,
-    Watched, anchor, has_anchor, is_glance, translated,
+    Watched, anchor, commands, has_anchor, is_glance, translated,
 };
 use quorate_protocol::{
     AdaptiveTimeout, GroupId,
@@ -31,8 +31,8 @@ use crate::{
     bundle,
     config::Config,
     gather,
-    limits::{AGE_MAX, SILENCE_MAX},
-    messages::{Outbound, Outcome, Stream},
+    limits::{AGE_MAX, EXPIRY_GRACE, RENEWAL, SILENCE_MAX, WAIT_MAX},
+    messages::{Outbound, Outcome, Refusal, Stream},
     order::{Order, Predecessor},
     retry_time::RetryTime,
     routes::{Lane, Routes, SEQUENCER_TAG},
@@ -62,6 +62,12 @@ struct Pending<U> {
     /// Its time limit, which includes the work that was pending before it.
     limit: Duration,
     retry_at: Duration,
+    /// When its last attempt expires.
+    expires_at: Duration,
+    /// Whether the next attempt only brings a later expiry to a server that is at work.
+    is_renewed: bool,
+    /// `Some` once it only asks for its outcome (CLERK-14).
+    inquiry: Option<Inquiry>,
     /// The receiver of the last attempt.
     server: Option<Server>,
     attempts: Attempts,
@@ -70,9 +76,26 @@ struct Pending<U> {
     asks_size: bool,
 }
 
+/// The attempts of a write beyond its deadline. They have expired, so they can only get the reply of an earlier one.
+#[derive(Clone, Copy)]
+struct Inquiry {
+    /// From this time on, the earlier attempts have expired by every clock.
+    certain_from: Duration,
+    /// Whether the last attempt was sent that late.
+    is_certain: bool,
+}
+
 impl<U> Pending<U> {
     fn lane(&self) -> Lane {
         if has_anchor(&self.op) { Lane::Sequencer } else { Lane::Operations }
+    }
+
+    /// CLERK-13.
+    fn expiry(&self) -> Duration {
+        match self.inquiry {
+            Some(_) => self.header.since,
+            None => self.header.since + self.limit + EXPIRY_GRACE,
+        }
     }
 
     fn cost(&self) -> usize {
@@ -134,6 +157,8 @@ pub(crate) struct Operations<U> {
     load: Vec<u32>,
     /// The size of the largest request.
     pub(crate) bytes_max: u64,
+    /// The latest agreed wall time at which the node may have started.
+    pub(crate) started_ms: Option<i64>,
     put_off: PutOff,
     kept: Kept<U>,
 }
@@ -161,6 +186,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             split: None,
             load: vec![],
             bytes_max: u64::MAX,
+            started_ms: None,
             put_off: PutOff::default(),
             kept: Kept::new(),
         }
@@ -209,10 +235,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                     .for_each(|slot| count(slot.number())),
                 false => count(slot),
             }
-            let Submission { op, header } = &submission;
-            let rides = header.is_alone && header.may_bundle && self.is_sequencing();
-            let rides = || rides && spanning::may_ride(op, &self.families);
-            shard.filter(|_| !rides() && !bundle::needs_batch(op))
+            shard.filter(|_| !bundle::needs_batch(&submission.op))
         };
         let stream = submission.header.stream;
         let Header { may_bundle, is_alone, .. } = submission.header;
@@ -236,10 +259,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         let anchor = anchor.filter(|_| header.since >= self.spanning.lacks_sequencer_until);
         if let Some(anchor) = anchor.as_ref().filter(|_| tag == Some(SEQUENCER_TAG))
             && joint_writes::may_join(&op)
-            && let spans = spanning::spans_groups(&op, routes, shards)
-            && (spans || self.is_sequencing() || bundle::needs_batch(&op))
+            && (spanning::spans_groups(&op, routes, shards) || bundle::needs_batch(&op))
         {
-            return self.join_write((Submission { op, header }, (anchor.clone(), spans)), routes);
+            return self.join_write((Submission { op, header }, anchor.clone()), routes);
         }
         let next = self.spanning.begin(op, anchor, (routes, shards));
         self.follow(next, header, None);
@@ -257,11 +279,6 @@ impl<U: Clone + PartialEq> Operations<U> {
         let is_alone = only.is_some() && header.position == 0;
         let commands = op.bundled().map_or(1, <[Op]>::len);
         count(&mut self.load, if is_alone { slot } else { 0 }, commands);
-    }
-
-    /// See [`Spanning::is_sequencing`].
-    pub(crate) fn is_sequencing(&self) -> bool {
-        self.spanning.is_sequencing()
     }
 
     /// Takes the operations that have ended.
@@ -331,6 +348,9 @@ impl<U: Clone + PartialEq> Operations<U> {
             first_part,
             limit: Duration::ZERO,
             retry_at: since,
+            expires_at: Duration::MAX,
+            is_renewed: false,
+            inquiry: None,
             server: None,
             attempts: Attempts::default(),
             timeout: AdaptiveTimeout::default(),
@@ -374,7 +394,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         let due = (!self.put_off.is_empty()).then(|| self.hold_back(serials, now));
         let serials = due.as_deref().unwrap_or(serials);
         // Usually there is only one server.
-        let mut by_server: Vec<(Server, Vec<Attempt>)> = vec![];
+        let mut by_server: Vec<((Server, bool), Vec<Attempt>)> = vec![];
         let (retry, cost) = (self.retry.get(), self.cost as u64);
         for &serial in serials {
             let Some(&Pending { stream, shard, .. }) = self.pending.get(&serial).map(Box::as_ref)
@@ -388,21 +408,27 @@ impl<U: Clone + PartialEq> Operations<U> {
             }
             self.order.unpark((stream, serial));
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
-            pending.retry_at = now + pending.timeout.time(retry, cost);
+            let is_renewed = std::mem::take(&mut pending.is_renewed);
+            if !is_renewed {
+                pending.retry_at = now + pending.timeout.time(retry, cost);
+            }
             pending.server = routes.find(pending.lane(), shard, now);
             let Some(server) = pending.server else { continue };
-            if pending.attempts.is_last_in_doubt() {
+            if pending.attempts.is_last_in_doubt() && !is_renewed {
                 pending.timeout.grow();
             }
             pending.attempts.on_send();
             let after = if let Predecessor::One(after) = predecessor { after } else { 0 };
             let attempt = Attempt { serial, after, weight: pending.op.weight() };
-            match by_server.iter_mut().find(|(other, _)| *other == server) {
+            pending.inquiry.iter_mut().for_each(|it| it.is_certain = now >= it.certain_from);
+            // A message has one expiry.
+            let receiver = (server, pending.inquiry.is_some());
+            match by_server.iter_mut().find(|(other, _)| *other == receiver) {
                 Some((_, attempts)) => attempts.push(attempt),
-                None => by_server.push((server, vec![attempt])),
+                None => by_server.push((receiver, vec![attempt])),
             }
         }
-        for ((group, node), attempts) in by_server {
+        for (((group, node), _), attempts) in by_server {
             for attempts in in_messages(attempts, |attempt| attempt.weight) {
                 sends.push(Outbound::Server(group, node, self.message(&attempts)));
             }
@@ -410,6 +436,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     fn message(&mut self, attempts: &[Attempt]) -> ToServer {
+        let expires_ms = self.set_expiry(attempts.iter().map(|attempt| attempt.serial));
         let attempts = attempts.iter().map(|attempt| {
             let pending = &self.pending[&attempt.serial];
             (
@@ -431,7 +458,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             requests.reverse();
         }
         self.messages_sent += 1;
-        ToServer::Serve { number: self.messages_sent, requests }
+        ToServer::Serve { number: self.messages_sent, requests, expires_ms }
     }
 
     /// Records the outcomes that a server's answers prove, and schedules retries for the rest.
@@ -455,7 +482,14 @@ impl<U: Clone + PartialEq> Operations<U> {
             if matches!(answer, Answer::Done(Reply::UnderWay)) {
                 if !may_detach() {
                     pending.retry_at = pending.retry_at.max(now + SILENCE_MAX);
+                    let expires_at = pending.expires_at;
                     self.prolong([serial], now + 2 * SILENCE_MAX);
+                    if now + RENEWAL >= expires_at
+                        && self.pending[&serial].expiry() > expires_at + RENEWAL
+                    {
+                        self.pending.entry(serial).and_modify(|it| it.is_renewed = true);
+                        next.redirects.push(serial);
+                    }
                     continue;
                 }
                 pending.limit = pending.limit.max(age + limit).min(AGE_MAX);
@@ -485,6 +519,23 @@ impl<U: Clone + PartialEq> Operations<U> {
                 other => other,
             };
             let is_early = matches!(answer, Answer::Early);
+            if is_early && let Some(inquiry) = pending.inquiry {
+                if inquiry.is_certain && pending.attempts.is_last(token) {
+                    let outcome = match pending.op.call() {
+                        // Its client goes on waiting.
+                        Some(_) => Outcome::Done(Reply::Redis(commands::NOTHING)),
+                        None => Outcome::Refused(Refusal::NoQuorum),
+                    };
+                    self.finish(serial, (outcome, None), (routes, now));
+                }
+                continue;
+            }
+            let is_withdrawn =
+                matches!(&answer, Answer::Done(Reply::Error(it)) if it.is_withdrawal());
+            // CLERK-13. The group works, but more slowly than the deadline allows.
+            if (is_early || is_withdrawn) && pending.expires_at < now + EXPIRY_GRACE {
+                pending.limit = pending.limit.max((3 * age).min(WAIT_MAX));
+            }
             let decision = pending.attempts.on_answer(token, answer, case);
             let has_overtaken = is_early && matches!(decision, Decision::Retry(_));
             if has_overtaken && self.predecessor(serial, routes) != Predecessor::None {
@@ -524,6 +575,12 @@ impl<U: Clone + PartialEq> Operations<U> {
                         if !self.answered.last().is_some_and(is_covered) {
                             self.answered.extend(answer);
                         }
+                    }
+                    if outcome == Outcome::Refused(Refusal::KeysUnavailable) {
+                        // Any of its lenders may be down.
+                        let groups = spanning::locked_groups(&pending.op, routes, self.shards);
+                        let is_lender = |it: &GroupId| pending.server.is_some_and(|by| by.0 != *it);
+                        groups.into_keys().filter(is_lender).for_each(|it| routes.suspect(it));
                     }
                     let server =
                         pending.server.filter(|_| pending.attempts.is_sole(token) && !is_detached);

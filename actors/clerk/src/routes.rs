@@ -227,6 +227,11 @@ impl Routes {
         self.silent.insert(group);
     }
 
+    /// Whether any group may be down.
+    pub(crate) fn has_doubts(&self) -> bool {
+        !self.silent.is_empty() || !self.down.is_empty()
+    }
+
     /// Notes that the groups of these shards have answered.
     pub(crate) fn hear_of(&mut self, shards: impl Iterator<Item = ShardId>) {
         if !self.silent.is_empty() {
@@ -273,7 +278,8 @@ impl Routes {
         })
     }
 
-    fn answers(&self, group: Option<GroupId>) -> bool {
+    /// Whether a group has a majority, and has answered since it was last suspected.
+    pub(crate) fn answers(&self, group: Option<GroupId>) -> bool {
         self.has_majority(group.filter(|group| !self.silent.contains(group)))
     }
 

@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use quorate_kvserver::{KvError, Op, RedisCall, Reply, Value, commands::errors::OTHER_VERSION};
+use quorate_kvserver::{
+    DISK_FULL, KvError, Op, RedisCall, Reply, Value, commands::errors::OTHER_VERSION,
+};
 use quorate_protocol::{
     GroupId,
     planted_bugs::{Bug, is_planted},
@@ -323,6 +325,9 @@ impl Attempts {
             // The session stores this reply, so every attempt gets the same one.
             Reply::Error(KvError::Unavailable) => {
                 Decision::Finish(Outcome::Refused(Refusal::KeysUnavailable))
+            }
+            Reply::Redis(Value::Error(text)) if text == DISK_FULL => {
+                Decision::Finish(Outcome::Refused(Refusal::DiskFull))
             }
             Reply::Redis(Value::Error(text))
                 if may_repeat

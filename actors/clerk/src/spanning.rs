@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_kvserver::{
-    Division, HASH_SLOT_COUNT, HashSlot, JoinError, Op, Probing, Progress, RedisCall, Reply, Store,
+    Division, HashSlot, JoinError, KvError, Op, Probing, Progress, RedisCall, Reply, Store,
     Watched, are_divisible, divide,
 };
-use quorate_protocol::families::Families;
+use quorate_protocol::{GroupId, families::Families};
 use quorate_shardmaster::ShardId;
 
 use crate::{
@@ -20,17 +20,16 @@ use crate::{
 /// How long a clerk does without the sequencer, once a group has yet to hear that all have one.
 const SEQUENCER_PAUSE: Duration = Duration::from_secs(1);
 
-/// This many writes on one group go to the sequencer after the batches have ended.
-const RIDERS_MAX: usize = 16;
-
 /// How the outcomes of an operation's parts are combined.
 enum Method {
     /// The only part is the whole operation. The group of its first key borrows the others.
     Whole,
     /// The only part is a transaction of the operation's commands, with an anchor.
     Anchored,
-    /// The only part has the operation's shares, for the sequencer. The flag tells whether its keys are in several groups.
-    Sequenced(bool, Division),
+    /// The only part has the operation's shares, for the sequencer.
+    Sequenced(Division),
+    /// The parts are reads at its groups that may be down. It would lock the keys of the others while it waits for those.
+    Trial(Box<Gather>),
     Gather(Box<Gather>),
     Compare(Comparison),
     /// The parts probe the groups for a search. Their outcomes are collected here.
@@ -43,11 +42,8 @@ pub(crate) struct Round {
     shards: u16,
     method: Method,
     /// For a read that may need the sequencer.
-    anchor: Option<Anchor>,
+    anchor: Option<Watched>,
 }
-
-/// An anchor, and whether its operation has keys in several groups.
-pub(crate) type Anchor = (Watched, bool);
 
 /// What the clerk does next for an operation.
 pub(crate) enum Next {
@@ -61,10 +57,6 @@ pub(crate) enum Next {
 pub(crate) struct Spanning {
     /// The rounds in progress, by the serial of their first part.
     rounds: BTreeMap<u64, Box<Round>>,
-    /// How many of them are at a sequencer, and have keys in several groups.
-    sequenced: usize,
-    /// How many further writes on one group join the batches. Those of a batch end together, so `sequenced` is often 0.
-    riders: usize,
     /// Earlier operations get no anchor, because a group has not known their shares.
     pub(crate) lacks_sequencer_until: Duration,
     /// An empty store that executes reads on copies.
@@ -88,14 +80,6 @@ pub(crate) fn only_shard(op: &Op, families: &Families, shards: u16) -> (u16, Opt
     (first, slots.all(|slot| ShardId::of_slot(slot, shards) == shard).then_some(shard))
 }
 
-/// Whether a write would join batches that are under way. Keys with a common hash tag or family stay with their group.
-pub(crate) fn may_ride(op: &Op, families: &Families) -> bool {
-    !op.is_read()
-        && op.key().is_none()
-        && only_shard(op, families, HASH_SLOT_COUNT).1.is_none()
-        && are_divisible(bundle::commands(op))
-}
-
 /// Whether an operation has keys in several groups.
 pub(crate) fn spans_groups(op: &Op, routes: &Routes, shards: u16) -> bool {
     let mut groups = shards_of(op, &routes.families, shards).map(|shard| routes.owner(shard));
@@ -110,16 +94,16 @@ pub(crate) fn first_shard(op: &Op, families: &Families, shards: u16) -> ShardId 
 
 /// Sends an operation to the sequencer if it can, or else to the group of its first key. Sessions reach a batch only in a
 /// joint write, so a bundle with one is rejected.
-pub(crate) fn whole(op: Op, (routes, shards): (&Routes, u16), anchor: Option<Anchor>) -> Next {
+pub(crate) fn whole(op: Op, (routes, shards): (&Routes, u16), anchor: Option<Watched>) -> Next {
     if bundle::needs_batch(&op) {
         return Next::Finish(op, Outcome::Refused(Refusal::KeysUnavailable));
     }
     let may_divide = || !bundle::has_session(&op) && are_divisible(bundle::commands(&op));
     let (method, part) = match anchor.filter(|_| may_divide()) {
-        Some((anchor, spans)) => {
+        Some(anchor) => {
             let group = |slot| routes.group(ShardId::of_slot(slot, shards)).unwrap_or_default();
             let (part, division) = divide((&op, anchor), &routes.families, group);
-            (Method::Sequenced(spans, division), part)
+            (Method::Sequenced(division), part)
         }
         None => (Method::Whole, op.clone()),
     };
@@ -169,6 +153,26 @@ fn joined(op: &Op, division: &Division, outcome: Outcome) -> Option<Outcome> {
     Some(of_commands(op, outcome))
 }
 
+/// The groups that an operation locks, each with one of its shards.
+pub(crate) fn locked_groups(op: &Op, routes: &Routes, shards: u16) -> BTreeMap<GroupId, ShardId> {
+    let all = (0..if op.sums_all_keys() { shards } else { 0 }).map(ShardId);
+    let locked = shards_of(op, &routes.families, shards).chain(all);
+    locked.filter_map(|shard| Some((routes.group(shard)?, shard))).collect()
+}
+
+/// Like [`whole`], after a read at each of its groups that has not answered lately.
+fn after_trials(op: Op, (routes, shards): (&Routes, u16), anchor: Option<Watched>) -> Next {
+    let groups = routes.has_doubts().then(|| locked_groups(&op, routes, shards));
+    let doubted = groups.into_iter().flatten().filter(|(group, _)| !routes.answers(Some(*group)));
+    let slots = doubted.map(|(_, shard)| *shard.slots(shards).start());
+    let trials = Vec::from_iter(slots.map(|slot| Op::count((slot, slot))));
+    if trials.is_empty() {
+        return whole(op, (routes, shards), anchor);
+    }
+    let method = Method::Trial(Box::new(Gather::new(&trials)));
+    Next::Send(Round { op, shards, method, anchor }.into(), trials)
+}
+
 fn in_parts(op: Op, shards: u16) -> Next {
     let parts = gather::parts(&op, shards);
     let method = Method::Gather(Box::new(Gather::new(&parts)));
@@ -214,7 +218,7 @@ pub(crate) fn fetch(
     op: Op,
     shards: u16,
     mut comparison: Comparison,
-    anchor: Option<Anchor>,
+    anchor: Option<Watched>,
 ) -> Next {
     let parts = comparison.fetches(&op);
     Next::Send(Round { op, shards, method: Method::Compare(comparison), anchor }.into(), parts)
@@ -233,46 +237,30 @@ impl Spanning {
             return probe(op, shards, probing, probes);
         }
         if op.call().is_some_and(|call| !call.slots.is_empty()) {
-            let is_atomic = op.changes_all_keys() || op.changes_shared_state();
-            return if is_atomic {
-                whole(op, (routes, shards), None)
-            } else {
-                in_parts(op, shards)
+            if op.sums_all_keys() {
+                return after_trials(op, (routes, shards), None);
+            }
+            return match op.changes_all_keys() || op.changes_shared_state() {
+                true => whole(op, (routes, shards), None),
+                false => in_parts(op, shards),
             };
         }
         let spans = spans_groups(&op, routes, shards);
-        let anchor = anchor.filter(|_| spans || self.is_sequencing() && !op.is_read());
-        let anchor = anchor.map(|anchor| (anchor, spans));
+        // An operation of one group never depends on the sequencer's.
+        let anchor = anchor.filter(|_| spans);
         if bundle::only_reads(&op) || op.is_read() && spans {
             let comparison = Comparison::new(&op, routes, shards);
             return fetch(op, shards, comparison, anchor);
         }
-        whole(op, (routes, shards), anchor)
+        match spans {
+            true => after_trials(op, (routes, shards), anchor),
+            false => whole(op, (routes, shards), anchor),
+        }
     }
 
     /// Waits for the parts of a round, which have consecutive serials from `first`.
     pub(crate) fn insert(&mut self, first: u64, round: Box<Round>) {
-        match round.method {
-            Method::Sequenced(true, _) if self.sequenced > 0 => {
-                (self.sequenced, self.riders) = (self.sequenced + 1, RIDERS_MAX);
-            }
-            Method::Sequenced(true, _) => self.sequenced = 1,
-            Method::Sequenced(false, _) if self.sequenced < 2 => {
-                self.riders = self.riders.saturating_sub(1);
-            }
-            _ => {}
-        }
         self.rounds.insert(first, round);
-    }
-
-    /// Notes a joint write, of whose members this many have keys in several groups.
-    pub(crate) fn on_joined(&mut self, spanning: usize) {
-        self.riders = if spanning > 0 { RIDERS_MAX } else { self.riders / 2 };
-    }
-
-    /// Whether batches are under way. A write on several hash slots of one group then costs less in a batch than by itself.
-    pub(crate) fn is_sequencing(&self) -> bool {
-        self.riders > 0
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -312,13 +300,19 @@ impl Spanning {
         let step = match &mut round.method {
             Method::Whole => Step::Finish(outcome),
             Method::Anchored => Step::Finish(of_commands(&round.op, outcome)),
-            Method::Sequenced(_, division) => {
+            // The sequencer's own disk may be the only full one.
+            Method::Sequenced(_) if outcome == Outcome::Refused(Refusal::DiskFull) => Step::Borrow,
+            Method::Sequenced(division) => {
                 let outcome = joined(&round.op, division, outcome);
                 if outcome.is_none() {
                     self.lacks_sequencer_until = since + SEQUENCER_PAUSE;
                 }
                 outcome.map_or(Step::Borrow, Step::Finish)
             }
+            Method::Trial(gather) => match gather.take(part, outcome)? {
+                Outcome::Done(_) => Step::Borrow,
+                _ => Step::Finish(Outcome::Refused(Refusal::KeysUnavailable)),
+            },
             Method::Gather(gather) => match gather.take(part, outcome)? {
                 _ if gather.has_mixed_epochs() => Step::Check,
                 outcome => Step::Finish(outcome),
@@ -332,7 +326,6 @@ impl Spanning {
             }
         };
         let Round { op, shards, method, anchor } = *self.rounds.remove(&first)?;
-        self.sequenced -= usize::from(matches!(method, Method::Sequenced(true, _)));
         Some(match (step, method) {
             // A lock on all keys has little patience, since others queue behind it. The search has the rest of its deadline.
             (Step::Finish(Outcome::Refused(Refusal::KeysUnavailable)), Method::Whole)
@@ -341,6 +334,10 @@ impl Spanning {
                 let (probing, probes) = first_probes(call, (routes, shards));
                 probe(op, shards, probing, probes)
             }
+            (
+                Step::Finish(Outcome::Done(Reply::Error(KvError::TooMuchToBorrow))),
+                Method::Whole,
+            ) if op.sums_all_keys() => in_parts(op, shards),
             (Step::Finish(outcome), _) => Next::Finish(op, outcome),
             (Step::Check, Method::Compare(comparison)) => fetch(op, shards, comparison, anchor),
             (Step::Check, Method::Search(probing, outcomes)) => {

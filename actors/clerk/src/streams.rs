@@ -31,8 +31,6 @@ const BULK_MIN: usize = 256;
 /// What decides whether and how an operation starts.
 pub(crate) struct Conditions<'a> {
     pub(crate) routes: &'a Routes,
-    /// Whether all writes on several shards go to the sequencer.
-    pub(crate) is_sequencing: bool,
     pub(crate) now: Duration,
     /// How long an operation may wait without any progress of its stream, and its refusal after that.
     pub(crate) limit: (Duration, Refusal),

@@ -51,17 +51,14 @@ impl<U: Clone> Wait<U> {
 /// Splits a read by shard, over the keys that the command waits for.
 fn by_shard(op: Op, routes: &Routes) -> Vec<Op> {
     let shards = routes.shards().unwrap_or(1);
-    let Some(call) = op.call().filter(|_| shards > 1) else { return vec![op] };
-    let mut keys: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
-    for key in commands::awaited_keys(call) {
-        keys.entry(ShardId::of_slot(HashSlot::among(&routes.families, key).number(), shards))
-            .or_default()
-            .push(key.clone());
-    }
-    let read = |keys: Vec<Key>| {
-        Op::Redis(RedisCall { args: commands::narrowed(&call.args, &keys), ..call.clone() })
-    };
-    if keys.len() > 1 { keys.into_values().map(read).collect() } else { vec![op] }
+    let waits = |call: &&RedisCall| call.command().is_some_and(|command| command.may_wait);
+    let Some(call) = op.call().filter(|_| shards > 1).filter(waits) else { return vec![op] };
+    let shard =
+        |key: &Key| ShardId::of_slot(HashSlot::among(&routes.families, key).number(), shards);
+    let (polls, &RedisCall { database, unix_us, .. }) = (commands::polls(call, shard), call);
+    let read =
+        |args| Op::Redis(RedisCall { is_read: true, database, unix_us, ..RedisCall::new(args) });
+    if polls.len() > 1 { polls.into_iter().map(read).collect() } else { vec![op] }
 }
 
 /// The waiting reads: at most one per connection and shard.
@@ -171,7 +168,8 @@ impl<U: Clone> Waits<U> {
         for ((group, node), requests) in requests {
             for requests in in_messages(requests, |(_, request)| request.command.weight()) {
                 self.messages_sent += 1;
-                let message = ToServer::Serve { number: self.messages_sent, requests };
+                let message =
+                    ToServer::Serve { number: self.messages_sent, requests, expires_ms: 0 };
                 sends.push(Outbound::Server(group, node, message));
             }
         }

@@ -34,6 +34,7 @@ use std::{
 use bytes::BytesMut;
 use quorate_clerk::{CallOutcomes, Outcomes};
 use quorate_kvserver::{HASH_SLOT_COUNT, HashSlot};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_protocol::{Name, NodeId, families::Families};
 use quorate_runtime::{Actor, Context, Sender};
 use quorate_shardmaster::{Configuration, ShardId};
@@ -170,7 +171,13 @@ impl Gateway {
     /// Reads the clocks, once for each message or timer.
     fn update_time(&mut self, ctx: &Context<Self>) {
         self.info.now_us = self.began_us + ctx.uptime().as_micros() as u64;
-        self.info.clock_us = self.config.clock.map_or(self.info.now_us, |clock| clock());
+        let agreed = ctx.node().agreed_time();
+        self.info.own_clock_us = self.config.clock.map_or(self.info.now_us, |clock| clock());
+        self.info.clock_us = match self.config.clock {
+            Some(_) => self.info.own_clock_us.saturating_add_signed(agreed.correction_ms * 1000),
+            None if is_planted(Bug::OwnClockTrusted) => ctx.node().wall_ms() * 1000,
+            None => agreed.now_ms * 1000 + self.info.now_us % 1000,
+        };
         self.info.uptime_s = self.info.now_us.saturating_sub(self.began_us) / 1_000_000;
         let (excused, room) = (ctx.node().busy_nodes().excused, self.clients.room(&self.info));
         self.requests.admission.update(ctx.uptime(), excused, room);
@@ -306,6 +313,8 @@ impl Gateway {
         if has_redirected {
             if let Some(probe) = self.leaders.probe(&self.info.topology, ctx.now()) {
                 self.config.clerk.send(ctx.name(), probe);
+                // With a stale configuration, two nodes would send a client to each other.
+                self.config.clerk.send(ctx.name(), quorate_clerk::Message::Follow);
             }
             self.look_soon(ctx);
         }
@@ -472,6 +481,9 @@ impl Actor for Gateway {
         self.began_us = (node.wall_ms() * 1000).saturating_sub(node.uptime().as_micros() as u64);
         self.info.replicas.on_started(self.began_us);
         self.update_time(ctx);
+        if self.info.redirect == crate::Redirect::Always {
+            self.config.clerk.send(ctx.name(), quorate_clerk::Message::Follow);
+        }
         let peers = self.info.topology.peers().to_vec();
         self.info.topology.expect_links(&peers, self.info.now_us);
         let life = ctx.rng().number();

@@ -51,8 +51,10 @@ pub struct NodeInfo {
     pub channels: Channels,
     /// Microseconds since 1970, by the actor's monotonic clock.
     pub now_us: u64,
-    /// Microseconds since 1970, by the wall clock.
+    /// Microseconds since 1970, by the wall clock on which most nodes agree.
     pub clock_us: u64,
+    /// The same by this node's wall clock, which also counts a suspension at once.
+    pub own_clock_us: u64,
     /// Seconds since the node started.
     pub uptime_s: u64,
     /// Whether clients are redirected to the leader.

@@ -162,7 +162,7 @@ impl KvServer {
         let requests = messages.into_iter().map(|message| relay.submit(from, message));
         let requests = requests.map(|request| (request.serial, request)).collect();
         let (placing, reply) = (Placing::UntilApplied, reply.clone());
-        self.boarding.hold_messages(Submit { requests, placing, reply });
+        self.boarding.hold_messages(Submit { requests, placing, expires_ms: 0, reply });
         if !may_wait {
             // It acknowledges the relay's earlier requests, so the log would drop a report that it overtakes.
             for submit in self.boarding.take_all() {
@@ -173,7 +173,7 @@ impl KvServer {
 
     fn serve(
         &mut self,
-        requests: Vec<(u64, Request<Op>)>,
+        (requests, expires_ms): (Vec<(u64, Request<Op>)>, u64),
         reply: &Sender<Answers<Reply>>,
         ctx: &mut Context<Self>,
     ) {
@@ -195,8 +195,12 @@ impl KvServer {
         if !glances.is_empty() {
             self.rsm.send(ctx.name(), ToRsm::Peek { commands: glances, reply: reply.clone() });
         }
-        let submit =
-            |requests| Submit { requests, placing: Placing::UntilApplied, reply: reply.clone() };
+        let submit = |requests| Submit {
+            requests,
+            placing: Placing::UntilApplied,
+            expires_ms,
+            reply: reply.clone(),
+        };
         if !plain.is_empty() {
             self.rsm.send(ctx.name(), ToRsm::Submit(submit(plain)));
         }
@@ -227,7 +231,8 @@ impl KvServer {
         let requests =
             requests.into_iter().map(|(own, request)| (own, in_log(request, unix_us))).collect();
         let (placing, reply) = (Placing::UntilApplied, self.own.clone());
-        self.rsm.send(ctx.name(), ToRsm::Submit(Submit { requests, placing, reply }));
+        self.rsm
+            .send(ctx.name(), ToRsm::Submit(Submit { requests, placing, expires_ms: 0, reply }));
         self.watch(ctx);
     }
 
@@ -282,14 +287,14 @@ impl Actor for KvServer {
 
     fn receive(&mut self, from: Name, message: Message, ctx: &mut Context<Self>) {
         match message {
-            Message::Serve { number, requests } => {
+            Message::Serve { number, requests, expires_ms } => {
                 let Some(client_id) = requests.first().map(|(_, request)| request.client_id) else {
                     return;
                 };
                 let Some(reply) = self.reply_to((from.node, client_id, number), ctx) else {
                     return;
                 };
-                self.serve(requests, &reply, ctx);
+                self.serve((requests, expires_ms), &reply, ctx);
             }
             Message::ServeSessionless { client_id, ops } => {
                 self.serve_sessionless(from.node, client_id, ops, ctx);

@@ -47,7 +47,7 @@
 //!     `operation_that_would_borrow_too_much_data_is_refused_without_effect` and
 //!     `operation_with_an_unresponsive_lender_aborts_and_unlocks_its_keys`.
 //! KV-4. An operation in a client's session executes once, whichever node receives it, until the session expires an
-//!     hour after its last operation. Held by `once::record` and
+//!     hour after its last operation. The session keeps its reply, or refuses it beforehand. Held by `once::record` and
 //!     `retried_serial_executes_once_and_gets_the_same_reply`.
 //! KV-5. A key or session that changes during one round of a shard copy is sent in the next round. Held by
 //!     `shard_arrives_intact_despite_writes_during_the_copy`.
@@ -66,12 +66,15 @@
 //! KV-10. In a group with a capacity, a transaction whose replies or data would not fit has no effect. No transaction of any
 //!     log keeps replies without a bound. Held by `transaction_with_replies_beyond_the_capacity_has_no_effect` and
 //!     `transaction_of_an_older_log_takes_effect_and_drops_its_last_replies`.
+//! KV-11. Once a group has a wall clock, no command brings a time of its own, and no two get the same one. Held by
+//!     `wrong_clock_of_one_node_ends_no_key` and `scripts_of_one_group_never_see_the_same_time`.
 
 mod actor;
 pub mod backup;
 mod bundle;
 mod capacity;
 mod chain;
+mod clock;
 mod divisible;
 mod encoding;
 mod glance;
@@ -105,7 +108,7 @@ pub use capacity::Memory;
 pub use legacy::replies::translated;
 pub use limits::{KEPT_ANSWER_BYTES_MAX, LISTED_KEYS_MAX};
 pub use loans::{Envelope, LoanMessage, Peer, RelayConfig};
-pub use messages::{KvError, Reply};
+pub use messages::{DISK_FULL, KvError, Reply};
 pub use once::client_id;
 pub use op::Op;
 pub use quorate_redis::{

@@ -12,6 +12,8 @@ pub(crate) const REPEATED_RETURNS_MAX: usize = 1024;
 /// The maximum number of keys that a group lists for a keyspace-wide command in a transaction or
 /// script.
 pub const LISTED_KEYS_MAX: u64 = 100_000;
+/// A lender ends the loan of all its keys to `DBSIZE` or `KEYS` after this time, since their coordinator may be down.
+pub(crate) const READ_LOAN_MS: u64 = 2000;
 /// The maximum size of a divisible operation, and the most keys that it may name. Both bound a batch too.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 pub(crate) const BATCH_KEYS_MAX: usize = 4096;
@@ -31,10 +33,9 @@ pub(crate) const REPLY_ELEMENTS_MAX: usize = 1 << 20;
 pub(crate) const REPLY_ELEMENT_BYTES: usize = 128;
 /// Commands that cannot be undone keep their replies until those take at least this much memory.
 pub(crate) const KEPT_REPLIES_BYTES_MIN: usize = 256 << 20;
-/// The maximum size of a cached reply. If the reply was longer, a retry learns only that the
-/// operation has completed.
+/// A longer reply in a client's session counts towards a budget. Below feature level 14 it is not kept.
 pub const KEPT_ANSWER_BYTES_MAX: usize = 4096;
-/// Maximum client sessions per group. With their replies they use at most 300 MB.
+/// Maximum client sessions per group. With their short replies they use at most 300 MB.
 pub(crate) const CLIENTS_MAX: usize = 64 * 1024;
 /// Maximum operations in flight; more are rejected. Well below the number of cached replies per
 /// session.

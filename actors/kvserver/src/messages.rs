@@ -93,6 +93,11 @@ impl<'de> Deserialize<'de> for Reply {
     }
 }
 
+/// The error of a write on several groups, one of which has full disks. It is no [`KvError`], since the session that keeps it
+/// may move to a group of the last release.
+pub const DISK_FULL: &str = "MISCONF the disks of a group with one of its keys are full, so they take reads only; \
+                             the command was not executed";
+
 // A transaction has a reply for each command, and every replica copies them all.
 const _: () = assert!(size_of::<Reply>() <= 64, "box the large variant");
 
@@ -171,7 +176,7 @@ pub enum KvError {
         needed: FeatureLevel,
     },
     /// An [`Op::Once`](crate::Op::Once) is already settled: it took effect or never will. Its reply was discarded
-    /// because it was too long or the client has sent a later operation.
+    /// because the client has sent a later operation, or below feature level 14 because it was too long.
     #[display("settled before, and the answer is not kept")]
     AnswerNotKept,
     /// The group has reached its maximum number of client sessions.

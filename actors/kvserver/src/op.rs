@@ -147,6 +147,21 @@ impl Op {
         matches!(self, Op::Redis(call) if call.is_read && waits(call))
     }
 
+    /// Whether it has a command that takes an element, and blocks without one.
+    pub fn is_blocking_pop(&self) -> bool {
+        let pops = |call: &RedisCall| {
+            !call.is_read
+                && call.command().is_some_and(|it| it.may_wait && it.name != "xread")
+                && commands::waits_us(&call.args).is_some()
+        };
+        matches!(self, Op::Redis(_) | Op::Chain { .. }) && self.calls().any(pops)
+    }
+
+    /// Whether it is a `DBSIZE` or `KEYS` of all hash slots.
+    pub fn sums_all_keys(&self) -> bool {
+        matches!(self.kind(), "dbsize" | "keys") && self.slots().eq([(0, HASH_SLOT_COUNT - 1)])
+    }
+
     /// The client and serial of an [`Op::Once`].
     pub(crate) fn session(&self) -> Option<(u64, u64)> {
         match self {
@@ -177,6 +192,15 @@ impl Op {
     /// Whether the operation may use more memory. A script's commands are checked individually.
     pub fn may_grow(&self) -> bool {
         self.calls().any(RedisCall::may_grow)
+    }
+
+    /// Whether it may need more disk space. Commands that only move an element do not, and workers take their jobs with them.
+    pub(crate) fn adds_data(&self) -> bool {
+        const MOVES: [&str; 4] = ["blmove", "brpoplpush", "lmove", "rpoplpush"];
+        self.calls().any(|call| {
+            let name = call.command().map_or("", |command| command.name);
+            call.may_grow() && !MOVES.contains(&name) || call.is_script() && !call.is_read
+        })
     }
 
     /// Like [`Op::may_grow`], in a store of this feature level.

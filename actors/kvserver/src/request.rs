@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_protocol::NodeId;
+use quorate_protocol::{NodeId, Protocol};
 use quorate_rsm::{Answers, Outbox, Outcome, Request};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,9 @@ pub enum Message {
         /// The operations, each with a transmission number. A retry keeps its client and serial but
         /// gets a new transmission number.
         requests: Vec<(u64, Request<Op>)>,
+        /// The agreed wall time after which they must not take effect, in Unix milliseconds; 0 for never.
+        #[serde(default, skip_serializing_if = "is_never")]
+        expires_ms: u64,
     },
     /// From a sessionless clerk: execute each operation at most once for this message. A retry
     /// counts as a new operation. Each gets its own reply in a [`Served`].
@@ -66,6 +69,10 @@ pub enum Message {
     Relayed(Answers<Reply>),
 }
 
+fn is_never(expires_ms: &u64) -> bool {
+    *expires_ms == 0
+}
+
 impl From<Outbox<Vec<Envelope>>> for Message {
     fn from(Outbox { messages, is_leader }: Outbox<Vec<Envelope>>) -> Message {
         Message::Outbox { envelopes: messages.unwrap_or_default(), is_leader }
@@ -85,6 +92,28 @@ quorate_runtime::kinds!(Message {
 impl quorate_runtime::WireMessage for Message {
     fn class(&self) -> quorate_runtime::Class {
         quorate_runtime::Class::Request
+    }
+
+    fn protocol(&self) -> Protocol {
+        match self {
+            Message::Serve { expires_ms: 1.., .. } => Protocol::WALL_CLOCKS,
+            Message::Loans { messages, .. } if messages.iter().any(LoanMessage::is_newest) => {
+                Protocol::LOANS_OF_LEVEL_14
+            }
+            _ => Protocol::OLDEST,
+        }
+    }
+
+    fn lower_to(&mut self, protocol: Protocol) {
+        match self {
+            Message::Serve { expires_ms, .. } if protocol < Protocol::WALL_CLOCKS => {
+                *expires_ms = 0
+            }
+            Message::Loans { messages, .. } if protocol < Protocol::LOANS_OF_LEVEL_14 => {
+                messages.iter_mut().for_each(LoanMessage::omit_newest)
+            }
+            _ => {}
+        }
     }
 }
 

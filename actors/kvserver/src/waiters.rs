@@ -1,25 +1,26 @@
-//! The blocked clients of all nodes. A group serves them in the order of their arrival, before its next command.
+//! The blocked clients of all nodes. A group wakes them in the order of their arrival, and they take their elements themselves.
 //!
 //! ```text
 //!   gateway                                    group
 //!     | -- Join: BLPOP ---------------------->  | finds nothing, and queues the waiter
 //!     | -- Poll, a read that waits ---------->  |
-//!     |                                         | a push: executes the waiter's command, and keeps the reply as a parcel
+//!     |                                         | a push: wakes as many waiters as there are elements
 //!     | <-------------- its ticket -----------  |
-//!     | -- Take ----------------------------->  | forgets the parcel
+//!     | -- Take: BLPOP ---------------------->  | executes it, or queues it at its former place
 //!     | <-------------- the reply ------------  |
 //! ```
 //!
-//! A gateway has one roster in each group where it has waiters, and renews that. A roster ends when that stops, or when a parcel
-//! is not taken in time. Its parcels are then put back.
+//! A gateway has one roster in each group where it has waiters, and renews that. A roster ends when that stops, or when a woken
+//! waiter does not come in time. The next waiters are then woken.
 //!
 //! # Invariants
-//! WAITERS-1. After each command, no waiter is ready whose keys are free, unless a client has rewound its consumer
-//!     group or the parcels fill their memory. Held by `waiters::watch` and `waiters_are_served_in_order_before_the_next_command`.
-//! WAITERS-2. A parcel is either taken or put back, once. No client gets it before it is taken. Held by
-//!     `waiters::on_request` and `each_job_is_done_once_although_nodes_with_waiters_die`.
-//! WAITERS-3. The group serves all keys of its waiters and parcels. A shard leaves only when it has no parcels, and
-//!     takes its waiters along. Held by `waiters::depart`.
+//! WAITERS-1. After each command, a free key has woken a waiter for each of its elements, or all of them, unless a client has
+//!     rewound its consumer group. Held by `waiters::watch` and `waiters_are_woken_in_the_order_of_their_arrival`.
+//! WAITERS-2. An element stays in its key until the node of a connected client asks for it. Held by
+//!     `element_that_was_removed_never_returns_for_a_frozen_waiter` and `each_job_is_done_once_although_nodes_with_waiters_die`.
+//! WAITERS-3. The group serves all keys of its waiters. A shard takes its waiters along. Held by `waiters::depart`.
+
+mod legacy;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -34,16 +35,11 @@ use quorate_protocol::{
 use quorate_redis::{Owner, RosterId, Ticket, Waiting, hash, waiters};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Database, Key, Op, RedisCall, Reply, Store, Value, commands,
-    limits::{MOVED_BYTES_MAX, REPLY_ELEMENT_BYTES},
-    transaction,
-};
+use self::legacy::Parcel;
+use crate::{Database, Key, Op, RedisCall, Reply, Store, Value, commands, limits::MOVED_BYTES_MAX};
 
-/// A roster ends this long after its gateway's last request, or after a parcel was made that is still there.
+/// A roster ends this long after its gateway's last request, or after a waiter was woken that has not come.
 const LEASE_MS: u64 = 7000;
-/// A parcel whose keys are lent is put back this much later.
-const RETRY_MS: u64 = 100;
 
 /// What a moving waiter takes besides its arguments.
 const WAITER_BYTES: usize = 96;
@@ -57,17 +53,18 @@ pub enum Notice {
         ticket: Ticket,
         /// Its first key, by which requests find the group.
         key: Key,
-        /// Where its parcel will be announced.
+        /// Where it will be announced once it is woken.
         roster: RosterId,
         /// Lower ranks are served first.
         rank: u64,
     },
-    /// The command has a parcel.
+    /// The command has been served, as happens below feature level 14.
     Served,
     /// The group does not know the ticket or the roster.
     Gone,
-    /// These commands have parcels, each with its first key. The last one has this number.
-    Parcels(Vec<(Ticket, Key)>, u64),
+    /// These commands are woken, each with its first key. The last one has this number.
+    #[serde(rename = "Parcels")]
+    Woken(Vec<(Ticket, Key)>, u64),
 }
 
 impl Notice {
@@ -89,11 +86,11 @@ struct Waiter {
     rank: u64,
 }
 
+/// A waiter that has left its queues, because one of its keys has an element for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Parcel {
+struct Wake {
     ticket: Ticket,
-    op: Arc<Op>,
-    reply: Value,
+    place: Place,
     made_ms: u64,
 }
 
@@ -102,20 +99,27 @@ struct Roster {
     id: RosterId,
     renewed_ms: u64,
     waiters: BTreeMap<Ticket, Waiter>,
-    /// By number.
     parcels: BTreeMap<u64, Parcel>,
     parcel_of: BTreeMap<Ticket, u64>,
+    /// By number.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    wakes: BTreeMap<u64, Wake>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    wake_of: BTreeMap<Ticket, u64>,
 }
 
 impl Roster {
     fn due_ms(&self) -> u64 {
-        let oldest = self.parcels.values().next().map_or(u64::MAX, |parcel| parcel.made_ms);
-        self.renewed_ms.min(oldest) + LEASE_MS
+        let parcel = self.parcels.values().next().map(|it| it.made_ms);
+        let wake = self.wakes.values().next().map(|it| it.made_ms);
+        parcel.into_iter().chain(wake).fold(self.renewed_ms, u64::min) + LEASE_MS
     }
 }
 
-/// The waiters that are ready together, by rank.
-type Queues = BTreeMap<(Key, Database, waiters::Kind), BTreeSet<(u64, Ticket)>>;
+/// What waiters have in common that are ready together.
+type Place = (Key, Database, waiters::Kind);
+/// The waiters that are not woken, by rank.
+type Queues = BTreeMap<Place, BTreeSet<(u64, Ticket)>>;
 
 /// The replicated state of a group's waiters.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -128,27 +132,30 @@ pub(crate) struct Waiters {
     /// The parcels that are to be put back, by number, and when to try that again.
     returned: BTreeMap<u64, Parcel>,
     retry_ms: u64,
-    /// It numbers rosters and parcels.
+    /// It numbers rosters, wakes and parcels.
     last_number: u64,
     last_rank: u64,
     /// At least the bytes of the parcels, if that is known. Replicas differ in it, so it only says when to count.
     #[serde(skip)]
     parcel_bytes: Option<usize>,
+    /// How many waiters each place has woken.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    woken: BTreeMap<Place, usize>,
 }
 
 fn call_of(op: &Op) -> &RedisCall {
     op.call().expect("a waiter is one command")
 }
 
-fn parcel_bytes(reply: &Value) -> usize {
-    reply.weight() + reply.elements() * REPLY_ELEMENT_BYTES
+fn wakes_waiters(store: &Store) -> bool {
+    store.rules().wakes_waiters() && !is_planted(Bug::ElementPutBack)
 }
 
 fn first_key(op: &Op) -> Key {
     op.keys().next().cloned().unwrap_or_default()
 }
 
-fn places(op: &Op) -> impl Iterator<Item = (u32, (Key, Database, waiters::Kind))> {
+fn places(op: &Op) -> impl Iterator<Item = (u32, Place)> {
     let (call, kind) = (call_of(op), waiters::kind(call_of(op)).unwrap_or_default());
     commands::awaited_keys(call)
         .map(move |key| (hash(key), (key.clone(), call.database, kind.clone())))
@@ -164,10 +171,11 @@ impl Waiters {
         self.last_number
     }
 
-    /// The numbers of waiters and of parcels.
+    /// The numbers of waiters, and of those that are yet to take their elements.
     pub(crate) fn figures(&self) -> [(&'static str, u64); 2] {
         let sum = |of: fn(&Roster) -> usize| self.rosters.values().map(of).sum::<usize>() as u64;
-        [("waiters", sum(|it| it.waiters.len())), ("parcels", sum(|it| it.parcels.len()))]
+        let woken = sum(|it| it.wakes.len() + it.parcels.len());
+        [("waiters", sum(|it| it.waiters.len() - it.wakes.len())), ("parcels", woken)]
     }
 
     /// The log time at which something ends, or is put back.
@@ -176,31 +184,35 @@ impl Waiters {
         self.rosters.values().map(Roster::due_ms).chain(retry).min()
     }
 
-    /// Whether a command has a parcel.
-    pub(crate) fn is_served(&self, ticket: &Ticket) -> bool {
-        self.rosters.get(&ticket.owner).is_some_and(|it| it.parcel_of.contains_key(ticket))
-    }
-
-    /// Whether a parcel has come from such a key.
-    pub(crate) fn has_parcels(&self, is_chosen: impl Fn(&Key) -> bool) -> bool {
-        let mut parcels =
-            self.rosters.values().flat_map(|it| it.parcels.values()).chain(self.returned.values());
-        parcels.any(|parcel| parcel.op.keys().any(&is_chosen))
-    }
-
     pub(crate) fn poll(&self, owner: &Owner, id: RosterId, after: u64) -> Reply {
         let Some(roster) = self.rosters.get(owner).filter(|roster| roster.id == id) else {
             return Notice::Gone.reply();
         };
-        let new = || roster.parcels.range(after.saturating_add(1)..);
-        match new().next_back() {
-            Some((last, _)) => Notice::Parcels(
-                new().map(|(_, it)| (it.ticket, first_key(&it.op))).collect(),
-                *last,
-            )
-            .reply(),
+        let new = after.saturating_add(1)..;
+        let parcels = roster.parcels.range(new.clone()).map(|(at, it)| (at, it.ticket, &it.op));
+        let wakes =
+            roster.wakes.range(new).map(|(at, it)| (at, it.ticket, &roster.waiters[&it.ticket].op));
+        let all = parcels.chain(wakes);
+        match all.clone().map(|(number, ..)| *number).max() {
+            Some(last) => {
+                Notice::Woken(all.map(|(_, ticket, op)| (ticket, first_key(op))).collect(), last)
+                    .reply()
+            }
             None => Reply::Redis(Value::Boolean(false)),
         }
+    }
+
+    /// Ends the wait of a command that is about to be executed, because one of its keys has something for it.
+    pub(crate) fn releases(&mut self, ticket: &Ticket, op: &Op, store: &Store) -> bool {
+        let call = call_of(op);
+        let is_ready = wakes_waiters(store)
+            && !self.is_served(ticket)
+            && waiters::kind(call).is_some()
+            && commands::awaited_keys(call).any(|key| waiters::supply(store, call, key) > 0);
+        if is_ready {
+            self.unqueue(ticket);
+        }
+        is_ready
     }
 
     /// Handles a gateway's request. `may_queue` is the group, if it can queue the command. A `Join` has found nothing.
@@ -213,14 +225,7 @@ impl Waiters {
     ) -> Reply {
         match request {
             Waiting::Take(ticket, _) if self.is_served(&ticket) => {
-                let kept = self
-                    .rosters
-                    .get(&ticket.owner)
-                    .filter(|_| is_planted(Bug::ParcelKept))
-                    .cloned();
                 let parcel = self.take_parcel(&ticket);
-                debug_assert!(!self.is_served(&ticket), "WAITERS-2: a taken parcel stays");
-                self.rosters.extend(kept.map(|roster| (ticket.owner, roster)));
                 return Reply::Redis(parcel.map_or(commands::NOTHING, |(_, it)| it.reply));
             }
             Waiting::Join(ticket) | Waiting::Stay(ticket, _) | Waiting::Leave(ticket)
@@ -267,13 +272,14 @@ impl Waiters {
             return Reply::Redis(commands::NOTHING);
         };
         if !self.rosters.contains_key(&ticket.owner) {
-            let (id, (waiters, parcels, parcel_of)) =
+            let (id, (waiters, parcels, parcel_of, wakes, wake_of)) =
                 (RosterId(group.0, self.next_number()), Default::default());
             self.rosters.insert(
                 ticket.owner,
-                Roster { id, renewed_ms: now_ms, waiters, parcels, parcel_of },
+                Roster { id, renewed_ms: now_ms, waiters, parcels, parcel_of, wakes, wake_of },
             );
         }
+        self.end_wake(&ticket);
         let roster = self.rosters.get_mut(&ticket.owner).expect("it was just added");
         // The request's buffer must not stay alive, and its time would set the store's clock back.
         let call = call_of(op);
@@ -292,8 +298,31 @@ impl Waiters {
         Notice::Queued { ticket, key: first_key(op), roster: roster.id, rank: *rank }.reply()
     }
 
-    fn unqueue(&mut self, ticket: &Ticket) -> Option<Waiter> {
-        let waiter = self.rosters.get_mut(&ticket.owner)?.waiters.remove(ticket)?;
+    fn unqueue(&mut self, ticket: &Ticket) {
+        if !is_planted(Bug::WakeNotPassedOn) {
+            self.end_wake(ticket);
+        } else if let Some(roster) = self.rosters.get_mut(&ticket.owner) {
+            roster.wake_of.remove(ticket).and_then(|number| roster.wakes.remove(&number));
+        }
+        if let Some(waiter) =
+            self.rosters.get_mut(&ticket.owner).and_then(|it| it.waiters.remove(ticket))
+        {
+            self.leave_queues(ticket, &waiter);
+        }
+    }
+
+    /// Lets the key that has woken a waiter wake another.
+    fn end_wake(&mut self, ticket: &Ticket) {
+        let Some(roster) = self.rosters.get_mut(&ticket.owner) else { return };
+        let wake = roster.wake_of.remove(ticket).and_then(|number| roster.wakes.remove(&number));
+        let Some(Wake { place, .. }) = wake else { return };
+        self.unserved.push(hash(&place.0));
+        if let Some(count @ 2..) = self.woken.remove(&place) {
+            self.woken.insert(place, count - 1);
+        }
+    }
+
+    fn leave_queues(&mut self, ticket: &Ticket, waiter: &Waiter) {
         for (hash, place) in places(&waiter.op) {
             let Some(queues) = self.queues.get_mut(&hash) else { continue };
             if let Some(queue) = queues.get_mut(&place) {
@@ -306,12 +335,6 @@ impl Waiters {
                 self.queues.remove(&hash);
             }
         }
-        Some(waiter)
-    }
-
-    fn take_parcel(&mut self, ticket: &Ticket) -> Option<(u64, Parcel)> {
-        let roster = self.rosters.get_mut(&ticket.owner)?;
-        roster.parcels.remove_entry(&roster.parcel_of.remove(ticket)?)
     }
 
     /// Drops the chosen waiters. Their rosters get new names, so that the gateways queue them again.
@@ -359,7 +382,7 @@ impl Waiters {
         for owner in Vec::from_iter(due.map(|(owner, _)| *owner)) {
             self.dismiss(|ticket, _| ticket.owner == owner);
             let parcels = self.rosters.remove(&owner).into_iter().flat_map(|roster| roster.parcels);
-            self.returned.extend(parcels.filter(|_| !is_planted(Bug::ParcelDropped)));
+            self.returned.extend(parcels);
             self.next_number();
         }
     }
@@ -384,57 +407,42 @@ impl Waiters {
                 open.extend(self.queues.keys());
             }
             let Some(hash) = open.pop_front() else { break };
-            while let Some((ticket, op)) = self.next_ready(hash, store) {
-                if !op.keys().all(&is_free) || !self.has_room_for_parcel(store) {
+            while let Some((ticket, place, waiter)) = self.next_ready(hash, store) {
+                let wakes = wakes_waiters(store);
+                if !waiter.op.keys().all(&is_free) || !wakes && !self.has_room_for_parcel(store) {
                     self.unserved.push(hash);
                     break;
                 }
-                self.unqueue(&ticket);
-                let reply = waiters::refusal(store, call_of(&op))
-                    .unwrap_or_else(|| commands::apply_at_once(store, call_of(&op)));
-                self.parcel_bytes = self.parcel_bytes.map(|bytes| bytes + parcel_bytes(&reply));
-                let (number, made_ms) = (self.next_number(), store.time_ms());
-                let roster = self.rosters.get_mut(&ticket.owner).expect("a waiter has a roster");
-                roster.parcel_of.insert(ticket, number);
-                roster.parcels.insert(number, Parcel { ticket, op, reply, made_ms });
+                match wakes {
+                    true => self.wake(Wake { ticket, place, made_ms: store.time_ms() }, &waiter),
+                    false => self.make_parcel(ticket, waiter.op, store),
+                }
             }
         }
         self.unserved.sort_unstable();
         self.unserved.dedup();
     }
 
-    /// One entry of a stream may go to thousands of consumer groups. Further waiters then wait until some parcels are taken.
-    fn has_room_for_parcel(&mut self, store: &Store) -> bool {
-        let bytes_max = transaction::reply_bytes_max(store);
-        if store.capacity().is_none() || self.parcel_bytes.is_some_and(|it| it <= bytes_max) {
-            return true;
-        }
-        let parcels = self.rosters.values().flat_map(|roster| roster.parcels.values());
-        *self.parcel_bytes.insert(parcels.map(|it| parcel_bytes(&it.reply)).sum()) <= bytes_max
+    fn wake(&mut self, wake: Wake, waiter: &Waiter) {
+        self.leave_queues(&wake.ticket, waiter);
+        *self.woken.entry(wake.place.clone()).or_default() += 1;
+        let number = self.next_number();
+        let roster = self.rosters.get_mut(&wake.ticket.owner).expect("a waiter has a roster");
+        roster.wake_of.insert(wake.ticket, number);
+        roster.wakes.insert(number, wake);
     }
 
-    /// The first waiter for which a key with this hash has something.
-    fn next_ready(&self, hash: u32, store: &Store) -> Option<(Ticket, Arc<Op>)> {
-        let heads = self.queues.get(&hash)?.iter().filter_map(|((key, ..), queue)| {
+    /// The first waiter for which a key with this hash has something that no woken one is about to take.
+    fn next_ready(&self, hash: u32, store: &Store) -> Option<(Ticket, Place, Waiter)> {
+        let heads = self.queues.get(&hash)?.iter().filter_map(|(place, queue)| {
             let (rank, ticket) = queue.first()?;
-            let op = &self.rosters[&ticket.owner].waiters[ticket].op;
-            waiters::is_ready(store, call_of(op), key).then_some((rank, ticket, op))
+            let waiter = &self.rosters[&ticket.owner].waiters[ticket];
+            let woken = self.woken.get(place).copied().unwrap_or(0);
+            (waiters::supply(store, call_of(&waiter.op), &place.0) > woken)
+                .then_some((rank, ticket, place, waiter))
         });
-        heads
-            .min_by_key(|(rank, ticket, _)| (*rank, *ticket))
-            .map(|(_, ticket, op)| (*ticket, op.clone()))
-    }
-
-    /// Puts the returned parcels back, the latest first, which restores their order.
-    fn put_back(&mut self, store: &mut Store, is_free: impl Fn(&Key) -> bool) {
-        while let Some(last) = self.returned.last_entry() {
-            if !last.get().op.keys().all(&is_free) {
-                self.retry_ms = store.time_ms() + RETRY_MS;
-                return;
-            }
-            let Parcel { op, reply, .. } = last.remove();
-            waiters::put_back(store, call_of(&op), &reply);
-        }
+        let (_, ticket, place, waiter) = heads.min_by_key(|(rank, ticket, ..)| (*rank, *ticket))?;
+        Some((*ticket, place.clone(), waiter.clone()))
     }
 
     /// Forgets all that concerns such keys, which the group has lost without a move.

@@ -63,7 +63,8 @@ impl Effects<Migrator> for Wiring {
                 let request: Request<Command> =
                     Request { client_id, serial, acked_below, after: 0, command };
                 let (placing, reply) = (Placing::UntilApplied, self.answered.clone());
-                let submit = Submit { requests: vec![(serial, request)], placing, reply };
+                let submit =
+                    Submit { requests: vec![(serial, request)], placing, expires_ms: 0, reply };
                 self.rsm.send(me, ToRsm::Submit(submit));
             }
             Outbound::Migrator(group, node, message) => {

@@ -57,7 +57,7 @@ use crate::{
     core::{Inbound, RsmCore, Timer},
     credit::LOW,
     machine::ReplicatedMachine,
-    machine::{Effects, Input, NodeCapacity},
+    machine::{Effects, Input, NodeCapacity, Policy},
     messages::Status,
 };
 
@@ -178,6 +178,10 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let is_blind = is_planted(Bug::StampIgnoresCauses);
         let stamp_ms = if is_blind { node.wall_ms() } else { node.stamp_ms() };
         self.driver.core_mut().set_stamp(stamp_ms);
+        if M::Policy::FOLLOWS_WALL_CLOCK {
+            let time = node.agreed_time();
+            self.driver.core_mut().set_wall_time(time.bounds, time.later_ms, time.has_peers);
+        }
         let own = self.shell.checkpoints.credit.filter(|_| !self.is_stuck(ctx.uptime()));
         self.driver.core_mut().credit.own = own.into_iter().chain(self.spool.credit()).min();
         self.driver.core_mut().set_replaying(self.replaying.has_more());
@@ -213,8 +217,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             Message::Archiving(message) => return self.on_archiving(message, ctx),
             Message::Peer(message) => return self.on_peer(message, ctx),
             Message::Fetched(fetched) => return self.on_fetched(fetched, ctx),
-            Message::Submit(Submit { requests, placing, reply }) => {
-                self.deliver(Inbound::Submit { requests, placing, reply }, ctx)
+            Message::Submit(Submit { requests, placing, expires_ms, reply }) => {
+                self.deliver(Inbound::Submit { requests, placing, expires_ms, reply }, ctx)
             }
             Message::Peek { commands, reply } => self.on_peek(Peek { commands, reply }, ctx),
             Message::Engine(event) => {

@@ -14,6 +14,7 @@ use crate::{
     limits::Limits,
     machine::{Policy, ReplicatedMachine},
     messages::Request,
+    wall_clock::WallStamp,
 };
 
 /// The payload of a log entry, encoded once for all replicas.
@@ -40,14 +41,47 @@ pub struct Batch<C> {
     /// The bytes a second to which its proposer asks the others to slow their writes.
     #[serde(default)]
     pub(crate) credit: Option<u64>,
+    /// `None` if its proposer does not know the time, or that the group has feature level 14.
+    #[serde(default)]
+    pub(crate) wall: Option<WallStamp>,
+    /// Whether its proposer is short of disk space. Requires feature level 14.
+    #[serde(default)]
+    pub(crate) is_disk_full: bool,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl<C: Serialize> Serialize for Batch<C> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Batch { time_ms, once, requests, level, checksum, sets_time_at, stamp_ms, credit } =
-            self;
-        if credit.is_some() {
+        let Batch {
+            time_ms,
+            once,
+            requests,
+            level,
+            checksum,
+            sets_time_at,
+            stamp_ms,
+            credit,
+            wall,
+            is_disk_full,
+        } = self;
+        if *is_disk_full {
+            (
+                time_ms,
+                once,
+                requests,
+                level,
+                checksum,
+                sets_time_at,
+                stamp_ms,
+                credit,
+                wall,
+                is_disk_full,
+            )
+                .serialize(serializer)
+        } else if wall.is_some() {
+            (time_ms, once, requests, level, checksum, sets_time_at, stamp_ms, credit, wall)
+                .serialize(serializer)
+        } else if credit.is_some() {
             (time_ms, once, requests, level, checksum, sets_time_at, stamp_ms, credit)
                 .serialize(serializer)
         } else if *stamp_ms > 0 {
@@ -77,6 +111,8 @@ impl<C> Batch<C> {
             sets_time_at: None,
             stamp_ms: 0,
             credit: None,
+            wall: None,
+            is_disk_full: false,
         }
     }
 
@@ -112,6 +148,8 @@ pub(crate) struct Waiter<A> {
     pub(crate) reply: Option<A>,
     /// Node uptime when the command arrived.
     pub(crate) since: Duration,
+    /// See [`Submit::expires_ms`](crate::Submit::expires_ms).
+    pub(crate) expires_ms: u64,
 }
 
 pub(crate) struct OwnBatch<A> {

@@ -37,6 +37,7 @@ use crate::{
     machine::{self, Decoder, OpenImage, ReplicatedMachine, RestoreError},
     replica::{Replica, Restored},
     sessions::{Scopes, Session, Sessions},
+    wall_clock::Origin,
 };
 
 /// The older format without images, which is still readable.
@@ -67,10 +68,13 @@ impl<M: ReplicatedMachine> Restored<M> {
 
     /// Returns a writer that encodes this state as a single-file checkpoint.
     pub fn writer(&self) -> Writer {
-        let Restored { machine, scopes, origins, time_ms, position, level, .. } = self;
+        let Restored { machine, scopes, origins, time_ms, origin, position, level, .. } = self;
         let (origins, scopes) = (origins.clone(), scopes.clone());
-        let (position, time_ms, level) = (position.clone(), *time_ms, *level);
-        one_file(Metadata { position, time_ms, origins, scopes, marks: vec![], level }, machine)
+        let (position, time_ms, origin, level) = (position.clone(), *time_ms, *origin, *level);
+        one_file(
+            Metadata { position, time_ms, origin, origins, scopes, marks: vec![], level },
+            machine,
+        )
     }
 }
 
@@ -80,6 +84,7 @@ pub(crate) fn base<M: ReplicatedMachine>(replica: &Replica<M>) -> (Index, Writer
     let metadata = Metadata {
         position: Position { index, ..Position::default() },
         time_ms: replica.time_ms(),
+        origin: replica.origin(),
         origins: replica.origins().clone(),
         scopes: replica.scopes().clone(),
         marks: vec![],
@@ -108,12 +113,16 @@ struct Heading {
     /// Omitted at the first level, so that versions without feature levels can read the checkpoint.
     #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
     level: FeatureLevel,
+    /// Requires feature level 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origin: Option<Origin>,
 }
 
 /// The replica's state apart from its machine. Shared with the rsm, copy-on-write.
 pub(crate) struct Metadata<R> {
     pub(crate) position: Position,
     pub(crate) time_ms: u64,
+    pub(crate) origin: Option<Origin>,
     pub(crate) origins: Arc<Origins>,
     pub(crate) scopes: Scopes<R>,
     pub(crate) marks: Vec<(u32, Index)>,
@@ -133,12 +142,12 @@ pub(crate) fn writer<R>(metadata: Metadata<R>, machine: Writer) -> Writer
 where
     R: Serialize + Send + Sync + 'static,
 {
-    let Metadata { position, time_ms, origins, scopes, marks, level } = metadata;
+    let Metadata { position, time_ms, origin, origins, scopes, marks, level } = metadata;
     let sizes = scopes.0.iter();
     let sizes =
         sizes.map(|(scope, sessions)| (*scope, sessions.swept_ms, sessions.clients.len() as u64));
     let (scopes_of, marks) = (sizes.collect(), Some(marks));
-    let heading = Heading { position, time_ms, origins, scopes: scopes_of, marks, level };
+    let heading = Heading { position, time_ms, origins, scopes: scopes_of, marks, level, origin };
     // Encoded lazily, on the file I/O thread.
     let heading = std::iter::once_with(move || framed(&heading));
     let sessions = scopes.0.into_values().flat_map(|sessions| sessions.clients);
@@ -291,10 +300,13 @@ impl<M: ReplicatedMachine> Consumer for CheckpointReader<M> {
         let Section::Machine(heading) = section else {
             return Err(CheckpointError::Truncated.into());
         };
-        let Heading { position, time_ms, origins, level, .. } = heading;
+        let Heading { position, time_ms, origins, level, origin, .. } = heading;
         let machine = machine.finish()?;
         let scopes = Scopes(scopes);
-        to.send(me, Restored { machine, scopes, origins, time_ms, position, images, level });
+        to.send(
+            me,
+            Restored { machine, scopes, origins, time_ms, origin, position, images, level },
+        );
         Ok(())
     }
 }
@@ -331,7 +343,7 @@ mod tests {
         let machine = Text("some text of the machine".into());
         let (scopes, origins) = (Scopes(scopes), Arc::new(origins));
         let (images, level) = (vec![], FeatureLevel::FIRST);
-        Restored { machine, scopes, origins, time_ms: 60, position, images, level }
+        Restored { machine, scopes, origins, time_ms: 60, origin: None, position, images, level }
     }
 
     fn read(pieces: impl Iterator<Item = Vec<u8>>) -> Result<Restored<Text>, RestoreError> {

@@ -179,7 +179,7 @@ mod tests {
     fn with_long_read() -> ColdReads<Text, ()> {
         let request =
             Request { client_id: 7, serial: 1, acked_below: 0, after: 0, command: String::new() };
-        let waiter = Waiter { token: 1, reply: None, since: Duration::ZERO };
+        let waiter = Waiter { token: 1, reply: None, since: Duration::ZERO, expires_ms: 0 };
         let mut reads = ColdReads::default();
         assert!(reads.detach(Read { request, waiter }, crashing()).is_none());
         reads

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use quorate_persistence::Room;
 use quorate_protocol::{
-    Core, FeatureLevel, Name, Never, NodeId, Out,
+    Core, FeatureLevel, Name, Never, NodeId, Out, WallTime,
     log::{Chosen, Event, Index, Position, Proposal, ProposalId, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
 };
@@ -31,6 +31,7 @@ use crate::{
     offers::Offers,
     own_batches::OwnBatches,
     reads::WaitingReads,
+    wall_clock::WallClock,
 };
 pub use crate::{
     batch::Batch,
@@ -89,6 +90,7 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
     position: Position,
     leader: Option<NodeId>,
     time: LogTime,
+    wall: WallClock,
     /// The stamp of new batches.
     stamp_ms: u64,
     /// Requests that are retried until applied.
@@ -130,6 +132,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             position: Position::default(),
             leader: None,
             time: LogTime::new(now),
+            wall: WallClock::new(now),
             stamp_ms: 0,
             own: OwnBatches::new(node, epochs[0]),
             own_request: None,
@@ -221,6 +224,16 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         self.stamp_ms = stamp_ms;
     }
 
+    /// Sets the agreed time for the next step. Without the clock of any peer, only a group's sole voter trusts it.
+    pub(crate) fn set_wall_time(&mut self, time: WallTime, later_ms: u64, has_peers: bool) {
+        let is_alone = || {
+            self.position.index > Index(0)
+                && self.position.configuration.has_quorum(|it| it.machine() == self.node.machine())
+        };
+        self.wall.now = (has_peers || is_alone()).then_some(time);
+        self.wall.later_ms = later_ms;
+    }
+
     /// Proposes an empty batch, unless a batch is under way.
     pub(crate) fn request_entry(&mut self, out: &mut Out<Self>) {
         if self.own.under_way() == 0 {
@@ -276,7 +289,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     fn on_submit(
         &mut self,
         requests: Vec<(u64, Request<M::Command>)>,
-        placing: Placing,
+        (placing, expires_ms): (Placing, u64),
         reply: A,
         out: &mut Out<Self>,
     ) {
@@ -319,7 +332,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 continue;
             }
             let skips_log = is_read && !self.limits.reads_in_log;
-            let waiter = Waiter { token, reply: Some(reply.clone()), since };
+            let waiter = Waiter { token, reply: Some(reply.clone()), since, expires_ms };
             if is_doubtful || self.lacks_level(&request.command).is_some() {
                 // This replica may lag. It must pass a read barrier before it can refuse the
                 // command.
@@ -384,7 +397,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         // Without room, they wait for the group, which may have lost its majority.
         self.unpaid_since.take_if(|_| !self.own.has_room(&self.limits));
         if let Some((requests, waiters)) = self.offers.take(&self.limits) {
-            let command = self.encode(Batch { once: true, ..Batch::of(requests) }, out.now);
+            let command =
+                self.encode(Batch { once: true, ..Batch::of(requests) }, &waiters, out.now);
             out.send(Outbound::Engine(self.offers.offer(command, waiters)));
         }
         if let Some(seq) = self.reads.next_barrier() {
@@ -413,7 +427,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let sets_time_at = tick.then(|| self.next());
         let credit = self.credit_news(out.now);
         let batch = Batch { level, checksum, sets_time_at, credit, ..Batch::of(requests) };
-        let command = self.encode(batch, out.now);
+        let command = self.encode(batch, &waiters, out.now);
         let bytes = if waiters.is_empty() { 0 } else { command.len() };
         self.credit.on_proposed(bytes, credit.is_some(), out.now);
         let id = self.own.propose(OwnBatch {
@@ -437,7 +451,13 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         Self::answer(self.deferred.complete(foreseen), out);
     }
 
-    fn encode(&self, mut batch: Batch<M::Command>, now: Duration) -> Bytes {
+    fn encode(&self, mut batch: Batch<M::Command>, waiters: &[Waiter<A>], now: Duration) -> Bytes {
+        if self.level().rules().has_wall_clock() {
+            let expiries = waiters.iter().map(|waiter| waiter.expires_ms);
+            batch.wall =
+                self.wall.stamp((self.replica.origin(), self.replica.time_ms()), expiries, now);
+        }
+        batch.is_disk_full = self.is_full && self.level().rules().asks_all_groups();
         batch.time_ms = self.time.now_ms(now);
         batch.stamp_ms = self.stamp_ms;
         // RSM-8. The entry raises its group before its requests run.
@@ -584,6 +604,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             if is_offered { Ownership::Own } else { self.own.in_flight().ownership(id) };
         let result = self.replica.apply_with(index, proposal, ownership, (effects, &self.executed));
         self.time.learn(self.replica.time_ms(), self.replica.last_requests() == index, out.now);
+        self.wall.learn(self.replica.wall_ms(), out.now);
         match result {
             Ok(Some(result)) => {
                 out.sends.extend(effects.garbage.take().map(Outbound::Garbage));
@@ -606,6 +627,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         out: &mut Out<Self>,
     ) {
         self.counts.commands += result.writes;
+        // While the clocks are tied, the group's time never reaches the later one.
+        self.wall.has_counted_downtime |= result.has_stamp
+            && self.wall.now.is_some_and(|now| !now.is_exact())
+            && self.own.in_flight().ownership(id) != Ownership::Foreign;
         self.counts.duplicates += result.duplicates;
         if let Some(credit) = self.replica.credit().filter(|_| id.node != self.node) {
             self.credit.learn(id.node, credit, out.now);
@@ -657,7 +682,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             (!self.own.in_flight().epoch(), self.own_request.map_or(1, |(_, serial)| serial + 1));
         let request = Request { client_id, serial, acked_below: serial, after: 0, command };
         self.own_request = Some(request.id());
-        self.own.push(request, Waiter { token: 0, reply: None, since: out.now });
+        self.own.push(request, Waiter { token: 0, reply: None, since: out.now, expires_ms: 0 });
     }
 
     /// Keeps the engine's clock current, and schedules an entry for the machine's next deadline.
@@ -752,8 +777,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
 
     fn on_message(&mut self, _: Name, message: Inbound<M, A>, out: &mut Out<Self>) {
         match message {
-            Inbound::Submit { requests, placing, reply } => {
-                self.on_submit(requests, placing, reply, out)
+            Inbound::Submit { requests, placing, expires_ms, reply } => {
+                self.on_submit(requests, (placing, expires_ms), reply, out)
             }
             Inbound::Engine(event) => self.on_engine(event, out),
             Inbound::Install(state) => self.on_install(*state, out),

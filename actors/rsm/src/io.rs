@@ -23,6 +23,8 @@ pub enum Inbound<M: ReplicatedMachine, A> {
         requests: Vec<(u64, Request<M::Command>)>,
         /// Whether the core retries them.
         placing: Placing,
+        /// The wall time after which they must not take effect; 0 for never.
+        expires_ms: u64,
         /// The receiver of the outcomes.
         reply: A,
     },

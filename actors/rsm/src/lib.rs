@@ -50,7 +50,7 @@
 //!     `no_delta_is_written_while_older_versions_may_read_it`.
 //! RSM-9. Log time never runs ahead of real time, measured from when a request was sent. A replica measures elapsed
 //!     time from the last entry with requests that it applied. Its measurement enters the log only if no other entry
-//!     was committed in between. Held by `lease_never_expires_early_or_reappears`.
+//!     was committed in between, or as far as the wall clock confirms it. Held by `lease_never_expires_early_or_reappears`.
 //! RSM-10. A spool has only applied entries, without gaps. A replica that replays one stops only at a position, and its
 //!     engine learns of those entries only by a durable checkpoint. So a spool takes no part in consensus, and need not
 //!     be durable. Held by `crash_during_a_replay_loses_and_repeats_no_write` and
@@ -59,6 +59,12 @@
 //!     [`Outcome::Early`] and have no effect. The first is always executed. Every replica puts off the same writes, and
 //!     none below feature level 6. Held by
 //!     `entry_puts_commands_off_behind_long_replies_on_every_replica_but_only_from_its_level`.
+//! RSM-12. From feature level 14 on, a machine may follow the wall clock on which most nodes agree. Log time then counts a
+//!     downtime by that clock, before a restarted replica serves. Any other step of it leaves log time alone. Held by
+//!     `downtime_counts_as_log_time_and_a_step_of_the_clocks_does_not` and `key_that_has_ended_during_a_downtime_is_not_served`.
+//! RSM-13. A request that has expired by that clock is [`Outcome::Early`], and so is one whose proposer does not know the time.
+//!     Every batch brings the clock up to the time at which it was made. So no write follows one that was sent after its
+//!     expiry. Held by `write_with_an_unknown_outcome_never_overwrites_a_later_one`.
 //!
 //! # Deviations
 //! - Every replica takes commands and proposes them (2015 Lab 3B); the engine deals with leaders. A
@@ -107,6 +113,7 @@ mod reply_budget;
 mod sessions;
 #[cfg(test)]
 mod text_machine;
+mod wall_clock;
 
 pub use crate::core::{AWAITED_FOR, Timer};
 pub use crate::reply_budget::REPLY_BYTES_MAX;

@@ -182,7 +182,7 @@ mod tests {
     fn push(own: &mut OwnBatches<Text, ()>, serial: u64, bytes: usize, token: u64) {
         let command = "x".repeat(bytes);
         let request = Request { client_id: 7, serial, acked_below: 0, after: 0, command };
-        own.push(request, Waiter { token, reply: None, since: Duration::ZERO });
+        own.push(request, Waiter { token, reply: None, since: Duration::ZERO, expires_ms: 0 });
     }
 
     /// Proposes the next batch from the queue.

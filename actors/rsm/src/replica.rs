@@ -26,6 +26,7 @@ use crate::{
     messages::{Outcome, Request},
     reply_budget::ReplyBudget,
     sessions::{EXPIRY_MS, RecentScopes, STALE_MS, Scopes, Verdict},
+    wall_clock::{Origin, WallStamp},
 };
 
 /// The replicated state: a function of the log below [`Replica::next`].
@@ -36,13 +37,15 @@ pub struct Replica<M: ReplicatedMachine> {
     /// Shared with a checkpoint that is being written.
     origins: Arc<Origins>,
     time_ms: u64,
+    /// `None` until a batch has brought the wall time.
+    origin: Option<Origin>,
     level: FeatureLevel,
     next: Index,
     /// The highest feature level that this replica may apply.
     level_max: FeatureLevel,
     /// Entries that were missing. Only a log that is recovered after a disaster has any.
     holes: u64,
-    /// The last entry with requests that this replica has applied. It is not replicated.
+    /// The last entry that this replica has applied with requests, or with another origin. It is not replicated.
     last_requests: Index,
     /// The credit that the last batch announced. It is not replicated.
     credit: Option<u64>,
@@ -60,6 +63,7 @@ pub struct Restored<M: ReplicatedMachine> {
     pub(crate) scopes: Scopes<M::Reply>,
     pub(crate) origins: Arc<Origins>,
     pub(crate) time_ms: u64,
+    pub(crate) origin: Option<Origin>,
     pub(crate) position: Position,
     /// The images that it was read from.
     pub(crate) images: Vec<Image>,
@@ -99,6 +103,19 @@ pub struct BatchResult<R> {
     pub duplicates: u64,
     /// The batch asks for a checksum of the state.
     pub wants_checksum: bool,
+    /// The batch has brought the wall time.
+    pub has_stamp: bool,
+}
+
+/// Whether a request comes in time.
+#[derive(Clone, Copy)]
+enum Timing {
+    /// It may take effect until this wall time; 0 for ever.
+    Valid(u64),
+    /// RSM-13.
+    Expired,
+    /// The sessions of its batch may have expired.
+    Stale,
 }
 
 /// Why a replica cannot continue. It must stop, or it would differ from the others.
@@ -142,6 +159,7 @@ impl<M: ReplicatedMachine> Replica<M> {
             scopes,
             origins,
             time_ms,
+            origin: None,
             level,
             next,
             level_max,
@@ -160,11 +178,20 @@ impl<M: ReplicatedMachine> Replica<M> {
         level_max: FeatureLevel,
         effects: &mut Effects<M>,
     ) -> Self {
-        let Restored { mut machine, scopes, origins, time_ms, position, level, .. } = restored;
+        let Restored { mut machine, scopes, origins, time_ms, origin, position, level, .. } =
+            restored;
         machine.on_input(Input::Level(level), effects);
         let origins = if is_planted(Bug::OriginsNotRestored) { Arc::default() } else { origins };
         let next = position.index.next();
-        Replica { scopes, origins, time_ms, level, next, ..Replica::new(machine, level_max) }
+        Replica {
+            scopes,
+            origins,
+            time_ms,
+            origin,
+            level,
+            next,
+            ..Replica::new(machine, level_max)
+        }
     }
 
     /// The state machine.
@@ -210,6 +237,15 @@ impl<M: ReplicatedMachine> Replica<M> {
 
     pub(crate) fn time_ms(&self) -> u64 {
         self.time_ms
+    }
+
+    pub(crate) fn origin(&self) -> Option<Origin> {
+        self.origin
+    }
+
+    /// The wall time of the last entry, once a batch has brought it.
+    pub(crate) fn wall_ms(&self) -> Option<u64> {
+        self.origin.map(|origin| origin.wall_ms(self.time_ms))
     }
 
     pub(crate) fn level(&self) -> FeatureLevel {
@@ -269,6 +305,20 @@ impl<M: ReplicatedMachine> Replica<M> {
         };
         let counted_ms = if batch.sets_time_at == Some(index) { batch.time_ms } else { 0 };
         self.time_ms = self.time_ms.max(entry_ms).max(counted_ms);
+        if let Some(stamp) = &batch.wall {
+            let former = self.origin;
+            (self.origin, self.time_ms) = stamp.follow((former, self.time_ms), batch.time_ms);
+            // An older measurement must not add what the origin has just taken.
+            if self.origin.map(|it| it.wall_ms(self.time_ms))
+                != former.map(|it| it.wall_ms(self.time_ms))
+            {
+                self.last_requests = index;
+            }
+        }
+        let wall_ms = self.wall_ms();
+        if let Some(wall_ms) = wall_ms {
+            self.machine.on_input(Input::WallTime(wall_ms), effects);
+        }
         let at = At { index, time_ms: self.time_ms };
         self.machine.on_input(Input::Time(at), effects);
         let may_skip = batch.once || self.holes > 0;
@@ -284,6 +334,7 @@ impl<M: ReplicatedMachine> Replica<M> {
             self.last_requests = index;
         }
         self.credit = batch.credit;
+        self.machine.on_input(Input::DiskFull(batch.is_disk_full), effects);
         (self.written, self.read) = Default::default();
         let is_own = ownership != Ownership::Foreign;
         let outcomes = Vec::with_capacity(if is_own { batch.requests.len() } else { 0 });
@@ -293,13 +344,28 @@ impl<M: ReplicatedMachine> Replica<M> {
             writes: 0,
             duplicates: 0,
             wants_checksum: batch.checksum,
+            has_stamp: batch.wall.is_some(),
         };
-        // The sessions of its clients may have expired.
-        let is_stale = batch.time_ms.saturating_add(STALE_MS) < at.time_ms;
+        // A proposer that has just restarted has an old log time.
+        let is_stale = batch.time_ms.saturating_add(STALE_MS) < at.time_ms
+            && (batch.wall.as_ref().zip(wall_ms))
+                .is_none_or(|(it, now_ms)| it.made.latest_ms.saturating_add(STALE_MS) < now_ms);
+        let mut expiries = batch.wall.iter().flat_map(WallStamp::each_expiry);
         M::Policy::prefetch(&self.machine, batch.requests.iter().map(|request| &request.command));
         quorate_protocol::pulse::count_in(executed);
         for request in batch.requests {
-            let outcome = self.execute(at, request, is_stale, ownership, &mut result, effects);
+            let expires_ms =
+                expiries.next().filter(|_| !is_planted(Bug::ExpiredWriteApplied)).unwrap_or(0);
+            let has_expired = |now_ms| batch.wall.is_none() || (1..now_ms).contains(&expires_ms);
+            let timing = match wall_ms {
+                Some(now_ms) if has_expired(now_ms) && M::Policy::may_expire(&request.command) => {
+                    Timing::Expired
+                }
+                _ if is_stale => Timing::Stale,
+                Some(_) => Timing::Valid(expires_ms),
+                None => Timing::Valid(0),
+            };
+            let outcome = self.execute(at, request, timing, ownership, &mut result, effects);
             executed.fetch_add(1, Relaxed);
             if is_own {
                 result.outcomes.push(outcome);
@@ -315,7 +381,7 @@ impl<M: ReplicatedMachine> Replica<M> {
         &mut self,
         at: At,
         request: Request<M::Command>,
-        is_stale: bool,
+        timing: Timing,
         ownership: Ownership,
         result: &mut BatchResult<M::Reply>,
         effects: &mut Effects<M>,
@@ -323,7 +389,11 @@ impl<M: ReplicatedMachine> Replica<M> {
         let Request { client_id, serial, acked_below, after, command } = request;
         let Replica { machine, scopes, level, recent, written, read, .. } = self;
         let weigher = M::Policy::reply_weigher(&command);
-        if M::is_read(&command) && !M::Policy::must_defer(machine, &command) {
+        let (is_read, has_expired) = (M::is_read(&command), matches!(timing, Timing::Expired));
+        if is_read && has_expired {
+            return Outcome::Early;
+        }
+        if is_read && !M::Policy::must_defer(machine, &command) {
             // It may change the state, so it runs in any case.
             let reply = M::Policy::read_in_log(machine, at, &command);
             if read.puts_off::<M>(&command) {
@@ -338,7 +408,7 @@ impl<M: ReplicatedMachine> Replica<M> {
                 return ownership.refuse(Outcome::Done(refusal));
             }
         };
-        if is_stale {
+        if let Timing::Stale = timing {
             return Outcome::Forgotten;
         }
         let session = scopes.get(scope).and_then(|sessions| sessions.of(client_id));
@@ -357,13 +427,14 @@ impl<M: ReplicatedMachine> Replica<M> {
             && session.is_none_or(|session| !session.has(after))
             && !is_done_elsewhere()
             || level.rules().bounds_replies() && written.puts_off::<M>(&command)
-            || !M::Policy::can_expand(machine, &command);
+            || !M::Policy::can_expand(machine, &command)
+            || has_expired;
         result.duplicates += u64::from(!matches!(verdict, Verdict::Apply));
-        match verdict {
+        let caller = Caller { scope, client_id, serial, after };
+        let outcome = match verdict {
             Verdict::Apply if is_early && is_planted(Bug::RenumberedBatchRefused) => Outcome::Early,
             Verdict::Apply if is_early => ownership.refuse(Outcome::Early),
             Verdict::Apply => {
-                let caller = Caller { scope, client_id, serial, after };
                 let reply = machine.apply(command, Context::new(at, caller, scopes, effects));
                 written.count(weigher, &reply);
                 scopes.get_mut(scope).applied(
@@ -379,7 +450,14 @@ impl<M: ReplicatedMachine> Replica<M> {
             }
             Verdict::Replay(reply) => Outcome::Done(reply),
             Verdict::Forgotten => Outcome::Forgotten,
+        };
+        if let (Outcome::Done(reply), Timing::Valid(expires_ms @ 1..)) = (&outcome, timing)
+            && !is_read
+            && M::Policy::is_deferred(reply)
+        {
+            machine.on_input(Input::Expiry(caller, expires_ms), effects);
         }
+        outcome
     }
 
     /// Looks up the outcomes of a local batch that an installed snapshot already contains.

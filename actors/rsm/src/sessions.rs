@@ -277,6 +277,18 @@ impl<R: Clone> Scopes<R> {
         }
     }
 
+    /// Removes the expired sessions of all scopes.
+    pub fn sweep(&mut self, time_ms: u64) {
+        self.0.values_mut().for_each(|sessions| sessions.sweep(time_ms));
+    }
+
+    /// The replies of the sessions that have one under this serial, each with its client.
+    pub fn replies_beside(&self, serial: u64) -> impl Iterator<Item = (u64, &R)> {
+        let all = self.0.values().flat_map(|sessions| &sessions.clients);
+        let chosen = all.filter(move |(_, session)| session.replies.contains_key(&serial));
+        chosen.flat_map(|(client_id, session)| session.replies.values().map(|it| (*client_id, it)))
+    }
+
     /// Whether the client has a session in `scope`, or a new session fits within `clients_max`
     /// across all scopes.
     pub fn admits(&mut self, scope: u16, client_id: u64, clients_max: usize, time_ms: u64) -> bool {
@@ -285,7 +297,7 @@ impl<R: Clone> Scopes<R> {
         }
         let clients = |scopes: &Self| scopes.0.values().map(Sessions::len).sum::<usize>();
         if clients(self) >= clients_max {
-            self.0.values_mut().for_each(|sessions| sessions.sweep(time_ms));
+            self.sweep(time_ms);
         }
         let sessions = || self.0.values().flat_map(|sessions| sessions.clients.values());
         clients(self) < clients_max || sessions().filter(|one| !one.is_copy).count() < clients_max

@@ -90,7 +90,12 @@ impl ShardMasterActor {
         });
         let command = Command::Query { number: None };
         let request = Request { client_id: 0, serial: 0, acked_below: 0, after: 0, command };
-        let submit = Submit { requests: vec![(0, request)], placing: Placing::UntilApplied, reply };
+        let submit = Submit {
+            requests: vec![(0, request)],
+            placing: Placing::UntilApplied,
+            expires_ms: 0,
+            reply,
+        };
         self.rsm.send(ctx.name(), ToRsm::Submit(submit));
     }
 
@@ -113,7 +118,7 @@ impl ShardMasterActor {
             mailbox.send(from, Message::Answered { to: clerk, client_id, answers });
         });
         let requests = requests.into_iter().map(|request| (request.serial, request)).collect();
-        let submit = Submit { requests, placing: Placing::UntilApplied, reply };
+        let submit = Submit { requests, placing: Placing::UntilApplied, expires_ms: 0, reply };
         self.rsm.send(ctx.name(), ToRsm::Submit(submit));
     }
 }

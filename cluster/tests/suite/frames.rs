@@ -192,7 +192,7 @@ fn opening(kind: u8, magic: [u8; 4], version: u16, rest: &[u8]) -> Vec<u8> {
 
 #[test]
 fn malformed_frames_get_specific_errors() {
-    for kind in (0..=255).filter(|kind| !(1..=6).contains(kind)) {
+    for kind in (0..=255).filter(|kind| !(1..=7).contains(kind)) {
         assert_eq!(decode_body(&[kind, 1, 2, 3]), Err(FrameError::UnknownKind(kind)));
     }
     let foreign = opening(1, *b"HTTP", Protocol::NEWEST.0, &[]);

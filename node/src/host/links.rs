@@ -32,6 +32,10 @@ impl Transport for Links {
             cluster.send(envelope);
         }
     }
+
+    fn protocol(&self, node: NodeId) -> Option<quorate_protocol::Protocol> {
+        self.0.get()?.protocol(node)
+    }
 }
 
 /// Starts the links, after which `links` delivers messages. `peer_events` receives changes in

@@ -39,7 +39,7 @@ fn submit(
     });
     let request = Request { client_id, serial: 0, acked_below: 0, after: 0, command };
     let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
-    rsm.send(me, ToRsm::Submit(Submit { requests, placing, reply }));
+    rsm.send(me, ToRsm::Submit(Submit { requests, placing, expires_ms: 0, reply }));
 }
 
 fn captured(outcome: Outcome<Reply>) -> Captured {

@@ -197,7 +197,7 @@ pub(super) fn submit<M: ReplicatedMachine>(
 ) {
     let request = Request { client_id, serial, acked_below: serial, after: 0, command };
     let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
-    rsm.send(me, ToRsm::Submit(Submit { requests, placing, reply }));
+    rsm.send(me, ToRsm::Submit(Submit { requests, placing, expires_ms: 0, reply }));
 }
 
 /// Submits one command of a kind at a time to each group, and drops those that arrive meanwhile.

@@ -68,7 +68,10 @@ impl<M: ReplicatedMachine> Calls<M> {
                 Request { client_id: self.client_id, serial, acked_below, after: 0, command };
             let (answers, answered) = answer();
             let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
-            self.rsm.send(self.me, ToRsm::Submit(Submit { requests, placing, reply: answers }));
+            self.rsm.send(
+                self.me,
+                ToRsm::Submit(Submit { requests, placing, expires_ms: 0, reply: answers }),
+            );
             let (open, deadline) = (open.clone(), self.deadline);
             actix_rt::spawn(async move {
                 let answered = timeout(deadline, answered).await;

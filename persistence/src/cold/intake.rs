@@ -122,4 +122,8 @@ impl Transport for Guarded<dyn Transport> {
             self.1.send(envelope);
         }
     }
+
+    fn protocol(&self, node: quorate_protocol::NodeId) -> Option<quorate_protocol::Protocol> {
+        self.1.protocol(node)
+    }
 }

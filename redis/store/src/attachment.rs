@@ -34,17 +34,17 @@ pub enum Waiting {
     Join(Ticket),
     /// Queues the command at this rank, unless it is known.
     Stay(Ticket, u64),
-    /// Takes the command's reply. Without one, it is like `Stay`.
+    /// Executes a command that was woken. If it finds nothing, this is like `Stay`.
     Take(Ticket, u64),
     /// Ends the wait, unless the command has been served.
     Leave(Ticket),
-    /// Ends the wait, and puts back what the command has got.
+    /// Ends the wait of a client that is gone.
     GiveBack(Ticket),
     /// The gateway is alive.
     Renew(Owner),
     /// The gateway seems to be dead.
     Silent(Owner),
-    /// A read that waits for parcels with a higher number than this.
+    /// A read that waits for woken commands with a higher number than this.
     Poll(Owner, RosterId, u64),
 }
 
@@ -73,7 +73,7 @@ pub struct Subscribers {
 }
 
 /// What a call says about its connection.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Attachment {
     /// For a blocking command.
     pub waiting: Option<Waiting>,
@@ -84,8 +84,25 @@ pub struct Attachment {
     /// For a script.
     pub subscribers: Subscribers,
     /// For a command on JSON or indexes.
-    #[serde(default, skip_serializing_if = "ForModule::is_unused")]
+    #[serde(default)]
     pub module: ForModule,
+    /// For a command with a session, of which each group may get only a part: the checksum of all its arguments.
+    #[serde(default)]
+    pub checksum: Option<u32>,
+}
+
+/// Fields are encoded by position, so only the last ones can be left out.
+impl Serialize for Attachment {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Attachment { waiting, author, tells_reads, subscribers, module, checksum } = self;
+        if checksum.is_some() {
+            (waiting, author, tells_reads, subscribers, module, checksum).serialize(serializer)
+        } else if !module.is_unused() {
+            (waiting, author, tells_reads, subscribers, module).serialize(serializer)
+        } else {
+            (waiting, author, tells_reads, subscribers).serialize(serializer)
+        }
+    }
 }
 
 /// What the commands need that Redis has in modules.

@@ -75,6 +75,7 @@ impl World {
             "listen_peer": unbound,
             "listen_resp": unbound,
             "listen_debug": unbound,
+            "redirect": if self.redirects.get() { "always" } else { "never" },
             "lossy_network": self.options.expects_loss,
             "nodes": Vec::from_iter(self.servers().into_iter().map(peer)),
             "sharding": sharding,

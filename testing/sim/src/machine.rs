@@ -134,7 +134,7 @@ impl<M: ReplicatedMachine> Replicas<M> {
     ) -> Option<Outcome<M::Reply>> {
         let request = Request { client_id, serial: 1, acked_below: 1, after: 0, command };
         let answers = self.ask(node, |reply: Sender<Answers<M::Reply>>| {
-            Message::Submit(Submit { requests: vec![(0, request)], placing, reply })
+            Message::Submit(Submit { requests: vec![(0, request)], placing, expires_ms: 0, reply })
         });
         answers.await?.into_iter().next().map(|(_, outcome)| outcome)
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate_protocol::{GroupId, Name, NodeId, Protocol};
-use quorate_runtime::{Class, Envelope, HybridClock, Inbox, Rng, Transport};
+use quorate_runtime::{Class, Envelope, HybridClock, Inbox, Node, Rng, Transport};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
@@ -82,6 +82,8 @@ struct State {
     by_kind: BTreeMap<&'static str, u64>,
     tamper: Option<Tamper>,
     clocks: BTreeMap<NodeId, Arc<HybridClock>>,
+    /// The running servers, whose wall clocks the links compare.
+    running: BTreeMap<NodeId, Node>,
 }
 
 /// The network of one world. Cheap to clone.
@@ -122,6 +124,7 @@ impl Net {
             by_kind: BTreeMap::new(),
             tamper: None,
             clocks: BTreeMap::new(),
+            running: BTreeMap::new(),
         };
         Net { state: Arc::new(Mutex::new(state)), wake: Arc::new(Notify::new()), trace }
     }
@@ -153,6 +156,12 @@ impl Net {
         while state.earliest().is_some_and(|at| at <= now) {
             let (_, InFlight { envelope, stamp_ms }) = state.in_flight.pop_first()?;
             state.clocks.get(&envelope.to.node.machine()).inspect(|clock| clock.observe(stamp_ms));
+            if let [Some(from), Some(to)] =
+                [envelope.from, envelope.to].map(|name| state.running.get(&name.node.machine()))
+                && from.id() != to.id()
+            {
+                to.read_clock_of(from.id(), from.wall_ms(), to.uptime().as_millis() as u64);
+            }
             if let Some(inbox) = state.inboxes.get(&envelope.to).cloned() {
                 let server = |name: Name| state.servers.contains(&name.node.machine());
                 if envelope.class == Class::Request && server(envelope.from) && server(envelope.to)
@@ -194,7 +203,13 @@ impl Net {
         self.state().clocks.insert(node, clock);
     }
 
+    /// Lets a server read the wall clock of each other one that sends it a message.
+    pub(crate) fn compare_clocks(&self, server: &Node) {
+        self.state().running.insert(server.id(), server.clone());
+    }
+
     pub(crate) fn unplug(&self, node: NodeId) {
+        self.state().running.remove(&node);
         self.state().inboxes.retain(|name, _| name.node.machine() != node);
     }
 

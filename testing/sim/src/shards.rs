@@ -37,7 +37,7 @@ impl World {
         let client_id = self.below(u64::MAX);
         let request = Request { client_id, serial: 1, acked_below: 1, after: 0, command };
         let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
-        let submit = |reply| ToRsm::Submit(Submit { requests, placing, reply });
+        let submit = |reply| ToRsm::Submit(Submit { requests, placing, expires_ms: 0, reply });
         let answers: Answers<Reply> = ask(|reply| rsm.send(rsm.name(), submit(reply))).await?;
         answers.into_iter().next().map(|(_, outcome)| outcome)
     }

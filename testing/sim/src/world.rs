@@ -73,6 +73,10 @@ pub struct World {
     /// Servers that have learned of their removal and still have the same data directory.
     pub(crate) left: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Set if the servers run archivers.
+    /// How far the wall clock of each machine is ahead, in milliseconds.
+    clock_errors: Rc<RefCell<BTreeMap<NodeId, i64>>>,
+    /// Whether the gateways that start from now on send clients to the leaders of their keys.
+    pub redirects: Rc<Cell<bool>>,
     pub(crate) archiving: Rc<RefCell<Option<Archiving>>>,
     pub(crate) entrance: Rc<Cell<Entrance>>,
     pub(crate) command_time: Rc<Cell<Option<Duration>>>,
@@ -193,6 +197,8 @@ impl World {
             sites: Rc::default(),
             budgets: Rc::default(),
             capacity: Rc::default(),
+            clock_errors: Rc::default(),
+            redirects: Rc::default(),
             archiving: Rc::default(),
             entrance: Rc::default(),
             command_time: Rc::default(),
@@ -445,10 +451,20 @@ impl World {
         let ctx = Node::new(node, wall_ms, seed, Limits::default(), on_fatal, observer);
         // This is the only place that sets the gate.
         let _ = gate.set(ctx.gate().clone());
+        ctx.jump_clock(self.clock_errors.borrow().get(&node).copied().unwrap_or(0));
+        if self.servers().contains(&node) {
+            self.net.compare_clocks(&ctx);
+        }
         if let Some(archiving) = self.archiving.borrow().as_ref() {
             archiving.set_clock(self, &ctx);
         }
         ctx
+    }
+
+    /// Moves the wall clock of a machine forward or back. A restart does not correct it.
+    pub fn jump_clock(&self, node: NodeId, by_ms: i64) {
+        *self.clock_errors.borrow_mut().entry(node).or_default() += by_ms;
+        self.nodes.borrow().get(&node).inspect(|running| running.ctx.jump_clock(by_ms));
     }
 
     /// Returns the sender that tells a server that it is no longer a member. The server then exits.

@@ -122,6 +122,17 @@ impl Step {
         self.words().any(|word| word == "0.01" || word == "FLUSHALL")
     }
 
+    /// Whether the waiters that it wakes race with its later commands, or with each other. Redis has served this many of them.
+    pub(super) fn races_with(&self, served: usize, waiting: usize) -> bool {
+        let Step::Send(_, commands) = self else { return false };
+        let is_pipeline = commands.len() > 1 && commands[0][0] != "MULTI";
+        let adds_one = matches!(&commands[..], [only] if only.len() <= 5 && {
+            ["RPUSH", "LPUSH", "ZADD", "XADD", "LMOVE"].contains(&&*only[0])
+                && (only.len() == 3 || !only[0].ends_with("PUSH"))
+        });
+        served > 1 || served == 1 && (is_pipeline || waiting > 1 && !adds_one)
+    }
+
     pub(super) fn spans_groups(&self) -> bool {
         let has = |start: &str| self.words().any(|word| word.starts_with(start));
         has("{a}") && has("{b}") || has("FLUSHALL")

@@ -146,6 +146,47 @@ fn another_group_replaces_a_frozen_sequencer() {
 }
 
 #[test]
+fn write_on_one_group_does_not_depend_on_a_busy_sequencer_that_hangs() {
+    on_each_engine(apart(2), async |world| {
+        let [(sequencer, first), (group, second)] = tags(world).await[..] else { panic!() };
+        let reply = Client::new(world, vec![]).administer(Command::Query { number: None }).await;
+        let Reply::Configuration(now) = reply else { panic!("{reply:?}") };
+        let owner = |key: &String| {
+            now.owner(ShardId::of_slot(HashSlot::of(key.as_bytes()).number(), SHARDS))
+        };
+        let mut keys =
+            (0..).map(|it: u32| format!("key{it}")).filter(|it| owner(it) == Some(group));
+        for pause_ms in 100..104 {
+            let end = world.elapsed() + Duration::from_secs(3);
+            let mut clients = Vec::from_iter((0..12).map(|number| {
+                let (mut client, world) = (Redis::at(world, 1), world.clone());
+                let own = [keys.next().unwrap(), keys.next().unwrap()].join(" v ");
+                Box::pin(async move {
+                    while world.elapsed() < end {
+                        let began = world.elapsed();
+                        if number % 2 == 0 {
+                            client.ask(&format!("MSET {{{first}}} v {{{second}}} v")).await;
+                        } else {
+                            client.run(&format!("MSET {own} v")).await;
+                            assert!((world.elapsed() - began).as_millis() < 200);
+                        }
+                        world.sleep_ms(5).await;
+                    }
+                }) as Task
+            }));
+            let clock = world.clone();
+            clients.push(Box::pin(async move {
+                clock.sleep_ms(pause_ms).await;
+                clock.members(sequencer).into_iter().for_each(|node| freeze(&clock, node.0, true));
+            }));
+            all(world, clients).await;
+            world.members(sequencer).into_iter().for_each(|node| freeze(world, node.0, false));
+            world.sleep_ms(5000).await;
+        }
+    });
+}
+
+#[test]
 #[ignore = "long"]
 fn batch_waits_once_for_the_scripts_that_are_queued_for_its_key() {
     on_each_engine(apart(3), async |world| {

@@ -7,22 +7,22 @@ use quorate_sim::{Client, Options, Sharding, World};
 
 use super::{Redis, freeze, on_each_engine};
 
-const SHARDS: u16 = 1024;
+pub(super) const SHARDS: u16 = 1024;
 /// A node of the shardmaster, and one of g2.
 const HEALTHY: [u32; 2] = [1, 7];
 
 /// The shardmaster is on the nodes 1 to 3, g1 on 4 to 6, and g2 on 7 to 9.
-fn nine_nodes() -> Options {
+pub(super) fn nine_nodes() -> Options {
     Options::sharded(Sharding { shards: SHARDS, groups: 2, first: 1, replicas: 3, apart: true })
 }
 
-async fn key_of_g2(world: &World) -> String {
+pub(super) async fn key_of(world: &World, group: GroupId) -> String {
     let reply = Client::new(world, vec![]).administer(Command::Query { number: None }).await;
     let Reply::Configuration(now) = reply else { panic!("{reply:?}") };
     assert_eq!(now.owner(ShardId(0)), Some(GroupId(1)), "a new node asks g1 for the users");
     let owner =
         |key: &String| now.owner(ShardId::of_slot(HashSlot::of(key.as_bytes()).number(), SHARDS));
-    (0..).map(|number: u32| number.to_string()).find(|key| owner(key) == Some(GroupId(2))).unwrap()
+    (0..).map(|number: u32| number.to_string()).find(|key| owner(key) == Some(group)).unwrap()
 }
 
 /// Writes a key, with pauses in which the nodes' copies of the users expire.
@@ -40,7 +40,7 @@ async fn check_served(world: &World, key: &str) {
 
 fn g2_survives(harm: fn(&World)) {
     on_each_engine(nine_nodes(), async |world| {
-        let key = key_of_g2(world).await;
+        let key = key_of(world, GroupId(2)).await;
         harm(world);
         check_served(world, &key).await;
         Redis::at(world, 1).run("SHARDS LEAVE g1").await;
@@ -72,7 +72,7 @@ fn healthy_group_serves_beside_a_frozen_one() {
 #[test]
 fn node_that_missed_a_revocation_learns_it_from_the_healthy_group() {
     on_each_engine(nine_nodes(), async |world| {
-        let (key, admin) = (key_of_g2(world).await, &mut Redis::at(world, 7));
+        let (key, admin) = (key_of(world, GroupId(2)).await, &mut Redis::at(world, 7));
         admin.run("ACL SETUSER shop on >old ~* +@all").await;
         let shop = &mut Redis::at(world, 1);
         shop.run(&format!("AUTH shop old; SET {key} 1")).await;

@@ -1,15 +1,19 @@
 //! Redis clients of simulated nodes. The nodes have the default deadline and the timeouts for TCP, and no client retries.
 
 mod batches;
+mod clocks;
 mod dead_group;
 mod listeners;
+mod one_store;
 mod order;
 mod overload;
+mod programs;
 mod resending;
 mod search;
 mod shrinking;
 mod slow_reader;
 mod time_to_live;
+mod unknown_outcomes;
 mod waiters;
 
 use std::{pin::Pin, time::Duration};

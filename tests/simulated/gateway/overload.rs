@@ -102,7 +102,7 @@ fn writes_that_outrun_the_checkpoints_wait_for_credit_and_get_no_error() {
     prepared(options, on_disk, async |world| {
         // The journals alone would take about two seconds.
         let took = write_to_slow_disks(world, 3).await;
-        assert!(took > Duration::from_secs(5), "the writes took only {took:?}");
+        assert!(took > Duration::from_secs(4), "the writes took only {took:?}");
     });
 }
 

@@ -129,12 +129,10 @@ fn each_job_is_done_once_although_nodes_with_waiters_die() {
 fn simulator_finds_the_errors_that_are_planted_in_waiters() {
     use quorate_protocol::planted_bugs::{Bug, plant};
 
-    for bug in [Bug::ParcelDropped, Bug::ParcelKept] {
-        plant(Some(bug));
-        let is_found = (0..8).any(|seed| !play(seed).is_empty());
-        plant(None);
-        assert!(is_found, "{bug:?} was not found");
-    }
+    plant(Some(Bug::WakeNotPassedOn));
+    let is_found = (0..8).any(|seed| !play(seed).is_empty());
+    plant(None);
+    assert!(is_found);
 }
 
 /// Blocks a client at each of these nodes in turn.
@@ -149,18 +147,85 @@ async fn line_up(world: &World, nodes: &[u32], wait: &str) -> Vec<Redis> {
 }
 
 #[test]
-fn waiters_are_served_in_order_before_the_next_command() {
+fn waiters_are_woken_in_the_order_of_their_arrival() {
     on_each_engine(Options::servers(3), async |world| {
-        let mut waiters = line_up(world, &[2, 1, 3, 2], "BLPOP q 0").await;
+        let mut waiters = line_up(world, &[2, 1, 3, 2, 1, 3], "BLPOP q 0").await;
         drop(waiters.remove(1));
         world.sleep_ms(100).await;
-        assert_eq!(
-            Redis::at(world, 1).run("RPUSH q a b; LLEN q; RPUSH q c d; LPOP q").await,
-            "2; 0; 2; d"
-        );
-        for (waiter, job) in waiters.iter_mut().zip(["q a", "q b", "q c"]) {
-            assert_eq!(waiter.receive().await, job);
+        let mut producer = Redis::at(world, 1);
+        assert_eq!(producer.run("RPUSH q own; LPOP q").await, "1; own", "it overtakes the first");
+        world.sleep_ms(100).await;
+        for (waiter, job) in waiters.iter_mut().zip(["a", "b"]) {
+            producer.run(&format!("RPUSH q {job}")).await;
+            assert_eq!(waiter.receive().await, format!("q {job}"));
         }
+        producer.run("RPUSH q c d").await;
+        let mut jobs = [waiters[2].receive().await, waiters[3].receive().await];
+        jobs.sort();
+        assert_eq!(jobs, ["q c", "q d"]);
+    });
+}
+
+#[test]
+fn element_that_was_removed_never_returns_for_a_frozen_waiter() {
+    for options in [Options::servers(3), two_groups()] {
+        on_each_engine(options, async |world| {
+            for (wait, push, remove) in [
+                ("BLPOP k 0", "RPUSH k job", "FLUSHDB"),
+                ("BLMOVE k {k}to LEFT LEFT 0", "RPUSH k job", "DEL k {k}to"),
+                ("BLPOP k 0", "RPUSH k job", "PEXPIRE k 100"),
+                ("BLPOP k 0", "RPUSH k job", "RENAME k {k}to; DEL {k}to"),
+                ("BZPOPMIN k 0", "ZADD k 1 job", "ZREMRANGEBYSCORE k 0 1"),
+            ] {
+                let waiter = line_up(world, &[3], wait).await;
+                freeze(world, 3, true);
+                world.sleep_ms(2000).await;
+                let mut other = Redis::at(world, 1);
+                assert_eq!(other.run(&format!("{push}; EXISTS k")).await, "1; 1");
+                other.run(remove).await;
+                world.sleep_ms(12_000).await;
+                freeze(world, 3, false);
+                drop(waiter);
+                world.sleep_ms(3000).await;
+                assert_eq!(other.run("DBSIZE").await, "0", "{remove}");
+            }
+        });
+    }
+}
+
+#[test]
+fn element_reaches_a_worker_whose_node_is_cut_off_during_its_pop() {
+    for options in [Options::servers(3), two_groups()] {
+        on_each_engine(options, async |world| {
+            for (node, after_ms) in (1..=3).flat_map(|node| (0..12).map(move |ms| (node, ms))) {
+                let mut worker = line_up(world, &[node], "BLPOP q 0").await.remove(0);
+                let mut producer = Redis::at(world, node % 3 + 1);
+                producer.run("RPUSH q job").await;
+                world.sleep_ms(after_ms).await;
+                world.net.disconnect(NodeId(node));
+                world.sleep_ms(5000).await;
+                world.net.connect(NodeId(node));
+                let reply = worker.receive().await;
+                assert_eq!(reply, "q job", "n{node} after {after_ms} ms");
+                world.sleep_ms(2000).await;
+                assert_eq!(producer.run("LLEN q").await, "0");
+            }
+        });
+    }
+}
+
+#[test]
+fn consumer_at_a_node_that_was_cut_off_gets_the_entry_of_that_time() {
+    on_each_engine(Options::servers(3), async |world| {
+        let mut producer = Redis::at(world, 1);
+        producer.run("XGROUP CREATE s g $ MKSTREAM").await;
+        let mut worker = line_up(world, &[3], "XREADGROUP GROUP g w BLOCK 0 STREAMS s >").await;
+        world.net.disconnect(NodeId(3));
+        world.sleep_ms(2000).await;
+        producer.run("XADD s 1-1 job first").await;
+        world.sleep_ms(12_000).await;
+        world.net.connect(NodeId(3));
+        assert_eq!(worker[0].receive().await, "s 1-1 job first");
     });
 }
 
@@ -173,8 +238,8 @@ fn waiters_keep_their_order_through_a_move_and_a_restart_of_their_group() {
         world.kill(NodeId(1));
         world.start(NodeId(1), false);
         world.sleep_ms(10_000).await;
-        assert_eq!(Redis::at(world, 1).run("RPUSH {q}a 0 1 2 3; LLEN {q}a").await, "4; 0");
         for (job, waiter) in waiters.iter_mut().enumerate() {
+            Redis::at(world, 1).run(&format!("RPUSH {{q}}a {job}")).await;
             assert_eq!(waiter.receive().await, format!("{{q}}a {job}"));
         }
     });
@@ -200,12 +265,14 @@ fn waiter_of_a_removed_user_takes_nothing() {
         worker.send("BLPOP q 0").await;
         world.sleep_ms(100).await;
         assert_eq!(admin.run("ACL DELUSER worker; RPUSH q job; LLEN q").await, "1; 1; 1");
+        world.sleep_ms(1000).await;
+        assert_eq!(admin.run("LLEN q").await, "1");
     });
 }
 
 #[test]
 #[ignore = "long"]
-fn busy_workers_keep_their_turns_and_jobs_while_their_shard_moves() {
+fn busy_workers_do_each_job_once_while_their_shard_moves() {
     on_each_engine(two_groups(), async |world| {
         let (done, is_over) = (Rc::default(), Rc::new(Cell::new(false)));
         (1..=3).for_each(|node| start_workers(world, node, &done));
@@ -223,11 +290,7 @@ fn busy_workers_keep_their_turns_and_jobs_while_their_shard_moves() {
         let (mut producer, mut added) = (Redis::at(world, 1), vec![]);
         while !is_over.get() {
             added.push(format!("job{}", added.len()));
-            // Some workers always wait, so the producer never finds its own job.
-            let replies = producer
-                .run(&format!("LPUSH {{q}}a {}; LLEN {{q}}a", added[added.len() - 1]))
-                .await;
-            assert_eq!(replies, "1; 0");
+            producer.run(&format!("LPUSH {{q}}a {}", added[added.len() - 1])).await;
             world.sleep_ms(15 + world.below(20)).await;
         }
         mover.await.unwrap();

@@ -10,13 +10,20 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 
-use super::{Operations, Pending};
+use super::{Inquiry, Operations, Pending};
 use crate::{
-    limits::{AGE_MAX, WAIT_MAX},
+    limits::{AGE_MAX, EXPIRY_GRACE, WAIT_MAX},
     messages::Refusal,
     routes::{Lane, Routes},
     submission::UNORDERED,
 };
+
+impl<U> Pending<U> {
+    /// `limit` is that of a new operation.
+    fn deadline(&self, limit: Duration) -> Duration {
+        self.header.since + if self.inquiry.is_some() { AGE_MAX } else { self.limit.max(limit) }
+    }
+}
 
 impl<U: Clone + PartialEq> Operations<U> {
     /// Restarts the time limits of these operations, and of the writes that may wait behind them.
@@ -32,6 +39,16 @@ impl<U: Clone + PartialEq> Operations<U> {
                 pending.limit = pending.limit.max(now - pending.header.since + limit).min(AGE_MAX);
             }
         }
+    }
+
+    /// Returns the wall time at which a message with these operations expires, or 0 (CLERK-13).
+    pub(super) fn set_expiry(&mut self, serials: impl Iterator<Item = u64> + Clone) -> u64 {
+        let writes = serials.clone().map(|it| &self.pending[&it]).filter(|it| !it.op.is_read());
+        let first = writes.map(|it| it.expiry()).min().filter(|_| self.config.deadline.is_some());
+        let Some((at, started_ms)) = first.zip(self.started_ms) else { return 0 };
+        serials
+            .for_each(|serial| _ = self.pending.entry(serial).and_modify(|it| it.expires_at = at));
+        (at.as_millis() as u64).saturating_add_signed(started_ms)
     }
 
     /// Extends all deadlines by the time in which a node was busy. The retries at the busy nodes wait as well, and a busy
@@ -84,21 +101,24 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.close_joint_write(routes);
         self.follow_progress();
         let limit = self.limit();
-        for serial in
-            self.serials(|pending| pending.header.since + pending.limit.max(limit) <= time)
-        {
-            let pending = &self.pending[&serial];
+        for serial in self.serials(|pending| pending.deadline(limit) <= time) {
+            let Some(pending) = self.pending.get_mut(&serial) else { continue };
+            if time < pending.header.since + AGE_MAX
+                && pending.attempts.is_in_doubt()
+                && pending.op.is_blocking_pop()
+            {
+                let certain_from = time + 2 * EXPIRY_GRACE;
+                pending.inquiry = Some(Inquiry { certain_from, is_certain: false });
+                continue;
+            }
             // The groups have answered an earlier round, which may have waited for its keys.
             let is_later_round = pending.first_part > Some(pending.header.first_serial);
             let reason = match reason {
                 Refusal::NoQuorum if is_later_round => Refusal::KeysUnavailable,
                 reason => reason,
             };
-            self.finish(
-                serial,
-                (pending.attempts.give_up(&pending.op, reason), None),
-                (routes, time),
-            );
+            let outcome = pending.attempts.give_up(&pending.op, reason);
+            self.finish(serial, (outcome, None), (routes, time));
         }
     }
 
@@ -160,7 +180,7 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     pub(crate) fn next_deadline(&self) -> Option<Duration> {
         let limit = self.limit();
-        self.pending.values().map(|pending| pending.header.since + pending.limit.max(limit)).min()
+        self.pending.values().map(|pending| pending.deadline(limit)).min()
     }
 
     /// The time limit of a new operation. It grows with the pending work.

@@ -245,12 +245,10 @@ impl<U: Clone + PartialEq> Operations<U> {
                 Next::Finish(op, Outcome::Done(reply))
             }
             Some(Obstacle::Refused(refusal)) => Next::Finish(op, Outcome::Refused(refusal)),
-            Some(Obstacle::Contested) => {
-                spanning::whole(op, (routes, self.shards), Some((anchor, true)))
-            }
+            Some(Obstacle::Contested) => spanning::whole(op, (routes, self.shards), Some(anchor)),
             Some(Obstacle::Hidden) => {
                 let comparison = Comparison::new(&op, routes, self.shards);
-                spanning::fetch(op, self.shards, comparison, Some((anchor, true)))
+                spanning::fetch(op, self.shards, comparison, Some(anchor))
             }
         };
         self.follow(next, header, None);

@@ -17,11 +17,11 @@ use crate::{
     limits::{BUNDLE_BYTES_MAX, JOINT_KEYS_MAX},
     messages::{Outcome, Stream},
     routes::Routes,
-    spanning::{self, Anchor, Next},
+    spanning::{self, Next},
     submission::{Header, Submission},
 };
 
-type Member<U> = (Submission<U>, Anchor);
+type Member<U> = (Submission<U>, Watched);
 
 /// The joint writes of a clerk.
 pub(super) struct JointWrites<U> {
@@ -109,7 +109,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     pub(super) fn close_joint_write(&mut self, routes: &Routes) {
         let members = std::mem::take(&mut self.writes.forming);
         (self.writes.size, self.writes.waits_until) = ((0, 0), None);
-        let Some(((first, (anchor, _)), others)) = members.split_first() else { return };
+        let Some(((first, anchor), others)) = members.split_first() else { return };
         // A command with a session would borrow alone, which is quicker only in an idle store.
         let is_idle = self.writes.sent.is_empty() && self.spanning.len() == 0;
         let prefers_batch =
@@ -128,7 +128,6 @@ impl<U: Clone + PartialEq> Operations<U> {
         let (shard, stream) =
             (spanning::first_shard(&op, &self.families, self.shards), header.stream);
         self.add_part(Submission { op, header }, stream, shard, Some(serial));
-        self.spanning.on_joined(members.iter().filter(|(_, (_, spans))| *spans).count());
         self.writes.sent.insert(serial, (members, division));
     }
 

@@ -14,7 +14,7 @@ use super::Conditions;
 use crate::{
     limits::SPREAD_WRITES_MAX,
     messages::{Outbound, Outcome},
-    spanning::{may_ride, only_shard, shards_of, substitute_for},
+    spanning::{only_shard, shards_of, substitute_for},
     submission::{Completion, Server, Submission},
 };
 
@@ -37,9 +37,7 @@ impl Target {
     pub(super) fn of(op: &Op, conditions: &Conditions<'_>) -> Option<Target> {
         let (routes, is_read) = (conditions.routes, op.is_read());
         let shards = routes.shards()?;
-        if conditions.is_sequencing && may_ride(op, &routes.families)
-            || substitute_for(op, routes, shards).is_some()
-        {
+        if substitute_for(op, routes, shards).is_some() {
             return None;
         }
         let shard =

@@ -266,7 +266,9 @@ fn write_outlasts_its_deadline_while_it_takes_a_turn_but_not_for_ever() {
                 scene.answer(&sent[0], Answer::Done(Reply::UnderWay));
                 scene.after(1000).await;
             }
-            assert!(scene.sent().is_empty());
+            let renewals = scene.sent();
+            assert!(renewals.len() <= 35 / 3, "{} renewals", renewals.len());
+            assert!(renewals.iter().all(|renewal| renewal.node == sent[0].node));
             assert_eq!(scene.reported(), outcomes);
         }
     });

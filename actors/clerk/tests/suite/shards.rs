@@ -270,9 +270,9 @@ fn count(count: u64) -> Reply {
 #[test]
 fn multi_shard_counts_are_summed() {
     scene(async |scene| {
-        scene.submit(vec![(2, Op::count((0, HASH_SLOT_COUNT - 1)))]).await;
+        scene.submit(vec![(2, Op::count((1, HASH_SLOT_COUNT - 1)))]).await;
         let sent = by_shard(scene.sent());
-        let mut next = 0;
+        let mut next = 1;
         for (shard, sent) in &sent {
             let slots: Vec<(u16, u16)> = sent.request.command.slots().collect();
             let [(first, last)] = slots[..] else { panic!("{sent:?}") };
@@ -286,9 +286,19 @@ fn multi_shard_counts_are_summed() {
 }
 
 #[test]
-fn keyspace_wide_command_is_sent_to_every_shard() {
+fn count_of_the_whole_store_is_one_operation() {
+    scene(async |scene| {
+        let whole = Op::count((0, HASH_SLOT_COUNT - 1));
+        scene.submit(vec![(2, whole.clone())]).await;
+        let sent = Vec::from_iter(scene.sent().into_iter().map(|sent| sent.request.command));
+        assert_eq!(sent, [whole]);
+    });
+}
+
+#[test]
+fn command_on_the_keys_of_some_hash_slots_is_sent_to_each_of_their_shards() {
     let call = |name: &'static str, unix_us| {
-        let (args, slots) = (vec![Bytes::from(name)], vec![(0, HASH_SLOT_COUNT - 1)]);
+        let (args, slots) = (vec![Bytes::from(name)], vec![(1, HASH_SLOT_COUNT - 1)]);
         Op::Redis(RedisCall { args, is_read: true, unix_us, slots, ..RedisCall::default() })
     };
     let keys =

@@ -1,7 +1,7 @@
 //! Clients blocked in BLPOP and similar commands.
 //!
-//! A group queues a command whose keys it has, and serves it. The gateway polls its roster there, and takes the replies. Any
-//! other command waits in `polled.rs`.
+//! A group queues a command whose keys it has, and wakes it. The gateway polls its roster there, and sends the woken ones again.
+//! Any other command waits in `polled.rs`.
 
 mod polled;
 
@@ -51,14 +51,14 @@ struct Roster {
     is_polled: bool,
     /// Whether the group has dropped or renamed it. Its members then ask where they are.
     is_gone: bool,
-    /// The number of the last parcel that was announced.
+    /// The number of the last woken command that was announced.
     seen: u64,
 }
 
 /// What an answer is for.
 enum Question {
     Ready(QueueKey),
-    Parcels(RosterId),
+    Woken(RosterId),
     Stay(Ticket, Key),
     Leave(Ticket),
     GiveBack,
@@ -98,7 +98,7 @@ pub(super) struct BlockedClients {
     rosters: BTreeMap<RosterId, Roster>,
     /// The last renewal.
     renewed_us: u64,
-    /// The commands that have parcels.
+    /// The commands that are woken.
     served: BTreeSet<Ticket>,
     polled: Polled,
     questions: BTreeMap<u64, Question>,
@@ -161,7 +161,7 @@ impl BlockedClients {
         });
     }
 
-    /// Has a group forget a command, and put back what it has got.
+    /// Has a group forget a command.
     pub(super) fn give_back(&mut self, ticket: Ticket, key: &Key) {
         self.giving_back += 1;
         self.send(Some(Question::GiveBack), note(key, Waiting::GiveBack(ticket)));
@@ -260,7 +260,7 @@ impl BlockedClients {
             return;
         }
         self.send(
-            Some(Question::Parcels(id)),
+            Some(Question::Woken(id)),
             note(&key, Waiting::Poll(ticket.owner, id, roster.seen)),
         );
         self.rosters.entry(id).and_modify(|roster| roster.is_polled = true);
@@ -313,15 +313,15 @@ impl BlockedClients {
                 self.polled.on_answer(&queue, outcome);
                 self.effects.extend(self.polled.has_ready().then_some(Effect::Retry));
             }
-            (Question::Parcels(id), Some(Notice::Gone)) => {
+            (Question::Woken(id), Some(Notice::Gone)) => {
                 let roster = self.rosters.entry(id).or_default();
                 (roster.is_gone, roster.is_polled) = (true, false);
                 roster.members.clone().into_iter().for_each(|member| self.stay(member));
             }
-            (Question::Parcels(id), notice) => {
+            (Question::Woken(id), notice) => {
                 let roster = self.rosters.entry(id).or_default();
                 roster.is_polled = false;
-                if let Some(Notice::Parcels(tickets, last)) = notice {
+                if let Some(Notice::Woken(tickets, last)) = notice {
                     roster.seen = last;
                     for (ticket, key) in tickets {
                         // The announcement may overtake the reply to the first attempt.
@@ -403,13 +403,16 @@ impl BlockedClients {
         self.effects.extend(caller.map(|caller| Effect::Unblocked(caller, has_waited)));
     }
 
-    /// Takes the parcels, and retries the polled clients that may find data.
+    /// Sends the woken commands in the order of their arrival, and retries the polled clients that may find data.
     pub(super) fn retry(&mut self, clients: &mut Clients, clock_us: u64) {
-        for ticket in std::mem::take(&mut self.served) {
+        let mut woken = Vec::from_iter(std::mem::take(&mut self.served));
+        woken.sort_by_key(|it| self.clients.get(&ConnectionId(it.client)).map(|it| it.call.rank));
+        for ticket in woken {
             match self.state_of(ticket) {
                 Some(State::Waits) => {
                     let take = |it: &BlockingCall| {
-                        with_waiting(it.call.clone(), Waiting::Take(ticket, it.rank))
+                        let call = RedisCall { unix_us: clock_us, ..it.call.clone() };
+                        with_waiting(call, Waiting::Take(ticket, it.rank))
                     };
                     self.try_again(ConnectionId(ticket.client), clients, take);
                 }

@@ -57,7 +57,7 @@ pub(super) struct Moment {
 
 impl Moment {
     pub(super) fn of(node: &NodeInfo) -> Moment {
-        Moment { now_us: node.now_us, clock_us: node.clock_us }
+        Moment { now_us: node.now_us, clock_us: node.own_clock_us }
     }
 
     fn since(self, earlier: Moment) -> Duration {

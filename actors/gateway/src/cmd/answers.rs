@@ -89,8 +89,7 @@ impl Shape {
                 _ => error::fixed(error::OUT_OF_MEMORY),
             },
             KvError::AnswerNotKept => error::fixed(
-                "FORGOTTEN the command completed earlier, and its answer is not kept: the session has advanced, or the \
-                 answer was long",
+                "FORGOTTEN the command completed earlier, and its answer is not kept: the session has advanced",
             ),
             KvError::TooManySessions => error::fixed(
                 "TRYAGAIN too many sessions were used within the last hour; the command was not executed",
@@ -129,8 +128,8 @@ pub(super) fn refused(refusal: Refusal) -> Value {
 /// The error for a command that may have been executed.
 pub(super) fn unknown() -> Value {
     error::fixed(
-        "INDETERMINATE the outcome is unknown: the command may have been executed, or may still be; \
-         no read rules that out, and only a command that was sent with QUORATE.ONCE is safe to send again",
+        "INDETERMINATE the outcome is unknown: the command may have been executed, or may be within a second; \
+         only a command that was sent with QUORATE.ONCE is safe to send again",
     )
 }
 

@@ -42,8 +42,7 @@ fn once(call: &mut Call<'_>) -> ParseResult {
     let client_id = client_id(&call.session.identity.name(), call.arg(1));
     match call.table.run(spec, args, call.session, call.node) {
         Action::Operate { op, shape } if !op.is_read() => {
-            let op = Op::Once { client_id, serial, op: Box::new(op) };
-            Ok(Action::Operate { op, shape })
+            Ok(Action::Operate { op: Op::once(client_id, serial, op), shape })
         }
         // Reads are safe to retry without an id.
         action @ (Action::Operate { .. } | Action::Answer(_)) => Ok(action),

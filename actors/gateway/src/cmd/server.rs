@@ -8,7 +8,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec::new("time", 1, "server", time)
         .flags("loading stale fast")
         .since("2.6.0")
-        .says("", "Returns the clock of this node: seconds and microseconds since 1970"),
+        .says("", "Returns the store's clock: seconds and microseconds since 1970"),
     Spec::new("wait", 3, "generic", wait)
         .since("3.0.0")
         .says("numreplicas timeout", "Returns how many other nodes hold each acknowledged write"),

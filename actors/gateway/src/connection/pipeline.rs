@@ -3,6 +3,8 @@
 //! A library sends a whole pipeline again if one reply asks for a retry, or if the connection closes before the last reply. The
 //! protocol does not mark pipelines. So all requests count as one that arrive while an earlier one lacks its reply.
 
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+
 use crate::resp::Value;
 
 /// Libraries write a long pipeline in chunks of more than this. So after fewer bytes, no further chunk follows.
@@ -48,7 +50,9 @@ pub(super) fn asks_for_retry(reply: &Value) -> bool {
 
 /// Gives such a refusal a first word that no library retries.
 pub(super) fn forbid_retry(refusal: &mut Value) {
-    if let Value::Error(text) = refusal {
+    if let Value::Error(text) = refusal
+        && !is_planted(Bug::PipelineRefusedInPart)
+    {
         *text = [b"REFUSED ", &text[..], b", but others of its pipeline may be"].concat().into();
     }
 }

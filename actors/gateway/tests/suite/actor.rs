@@ -64,7 +64,7 @@ impl Actor for Clerk {
 
     fn receive(&mut self, _: Name, message: ToClerk, ctx: &mut Context<Self>) {
         match message {
-            ToClerk::Busy | ToClerk::Families(_) => {}
+            ToClerk::Busy | ToClerk::Follow | ToClerk::Families(_) => {}
             ToClerk::Submit { ops, reply } => {
                 let ops = Vec::from_iter(ops.into_iter().map(|(token, _, op)| (token, op)));
                 if let Some((_, Op::Redis(call))) = ops.first()

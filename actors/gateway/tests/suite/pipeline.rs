@@ -298,7 +298,7 @@ fn each_clerk_outcome_maps_to_its_reply() {
         (
             Outcome::Unknown,
             "INDETERMINATE the outcome is unknown: the command may have been executed, or may \
-             still be; no read rules that out, and only a command that was sent with QUORATE.ONCE is \
+             be within a second; only a command that was sent with QUORATE.ONCE is \
              safe to send again"
                 .into(),
         ),

@@ -105,6 +105,9 @@ pub(super) struct Claim {
     /// Whether it is for one search, so that other searches can ignore its lock.
     #[serde(default)]
     pub(super) only_searches: bool,
+    /// Whether the lender ends it by itself after a while (LOANS-12). Requires feature level 14.
+    #[serde(default)]
+    pub(super) lapses: bool,
 }
 
 serialize_used!(Claim {
@@ -116,6 +119,7 @@ serialize_used!(Claim {
     grant_bytes_max if *grant_bytes_max > 0,
     stretches if stretches.is_some(),
     only_searches if *only_searches,
+    lapses if *lapses,
 });
 
 impl Claim {

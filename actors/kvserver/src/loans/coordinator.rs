@@ -24,10 +24,9 @@ use super::{
     turn::Turn,
 };
 use crate::{
-    KvError, OPERATION_BYTES_MAX, Op, Reply,
+    DISK_FULL, KvError, OPERATION_BYTES_MAX, Op, Reply, Value,
     divisible::has_anchor,
     limits::{DEFERRED_BYTES_MAX, DEFERRED_MAX, REPEATED_RETURNS_MAX},
-    once,
     shards::table::Table,
 };
 
@@ -65,6 +64,15 @@ pub(super) struct Coordinator {
 
 fn session_of(job: &Job) -> Option<(u64, u64)> {
     job.op().and_then(Op::session)
+}
+
+/// LOANS-11 and LOANS-12. Returns the reply that sends an operation back, if it has expired.
+fn expired(operation: &Operation, turn: &Turn<'_>) -> Option<Reply> {
+    let withdrawal = Reply::Error(KvError::withdrawn_by(turn.table.group));
+    let clock = &turn.sharing.clock;
+    (clock.has_expired(operation.caller)
+        || operation.may_have_lapsed(turn.table.group, clock.now_us()))
+    .then_some(withdrawal)
 }
 
 /// Moves a request to the scope of its first key, after every shard was split into `parts`.
@@ -153,10 +161,11 @@ impl Coordinator {
     }
 
     /// Takes over an operation from the sequencer.
-    pub(super) fn adopt(&mut self, number: u64, caller: Caller, op: Op, turn: &mut Turn<'_>) {
+    pub(super) fn adopt(&mut self, number: u64, caller: Caller, mut op: Op, turn: &mut Turn<'_>) {
         if self.is_full() {
             return turn.complete(caller, None, Reply::Error(KvError::Unavailable));
         }
+        turn.sharing.clock.stamp(&mut op);
         let claim = Claim { epoch: turn.table.families.epoch(), ..Claim::of(&op, Span::None) };
         self.insert((number, caller), Job::Op(Arc::new(op)), claim, turn);
     }
@@ -194,9 +203,8 @@ impl Coordinator {
         for number in &startable {
             self.with(*number, turn, |coordinator, operation, turn| {
                 operation.phase = Phase::Borrowing;
-                let (scope, time_ms) = (operation.caller.scope, turn.store.time_ms());
-                let session = session_of(&operation.job);
-                let former = session.and_then(|id| once::check(turn.scopes, scope, id, time_ms));
+                let (scope, op) = (operation.caller.scope, operation.job.op());
+                let former = expired(operation, turn).or_else(|| turn.sessions().check(scope, op?));
                 former.or_else(|| coordinator.advance(*number, operation, turn))
             });
         }
@@ -330,10 +338,9 @@ impl Coordinator {
         };
         let chosen = self.operations.iter().filter(may_go);
         // Successors share the scope, so they go too.
-        for (number, caller) in Vec::from_iter(chosen.map(|(number, one)| (*number, one.caller))) {
+        for number in Vec::from_iter(chosen.map(|(number, _)| *number)) {
             let refusal = Reply::Error(KvError::withdrawn_by(turn.table.group));
             self.with(number, turn, |_, _, _| Some(refusal));
-            turn.scopes.retract(caller);
         }
         // A retry must still wait for an earlier request of its session that is being executed.
         for (number, Operation { caller, job, .. }) in &self.operations {
@@ -489,11 +496,14 @@ impl Coordinator {
         operation: &mut Operation,
         turn: &mut Turn<'_>,
     ) -> Option<Reply> {
+        if let Some(withdrawal) = expired(operation, turn) {
+            return Some(withdrawal);
+        }
         // SEQUENCER-6. A copy of the command may have run in a batch while this one has waited.
-        if let Some(id) = session_of(&operation.job)
+        if let Some(op) = operation.job.op()
             && turn.store.rules().has_batches()
             && !is_planted(Bug::SessionCheckedEarly)
-            && let Some(reply) = once::former_reply(turn.scopes, operation.caller.scope, id)
+            && let Some(reply) = turn.sessions().former_reply(operation.caller.scope, op)
         {
             return Some(reply);
         }
@@ -504,8 +514,24 @@ impl Coordinator {
             return Coordinator::pause(number, operation, turn);
         }
         let is_full = operation.loans.values().filter_map(Loan::grant).any(|grant| grant.is_full);
-        if is_full && operation.job.op().is_some_and(|op| op.may_grow_at(turn.store.level())) {
+        let moves_in = || {
+            turn.store.rules().asks_all_groups() && operation.destinations().any(|it| it.is_full)
+        };
+        if is_full
+            && (operation.job.op().is_some_and(|op| op.may_grow_at(turn.store.level()))
+                || moves_in())
+        {
             return Some(Reply::Error(KvError::OutOfMemory));
+        }
+        if let Some(op) = operation.job.op()
+            && operation.loans.values().filter_map(Loan::grant).any(|grant| grant.is_disk_full)
+            && (op.adds_data() || operation.destinations().any(|grant| grant.is_disk_full))
+        {
+            return Some(match op {
+                // Their commands then come one by one.
+                Op::Bundle { .. } | Op::Chain { .. } => Reply::Error(KvError::Unavailable),
+                _ => Reply::Redis(Value::error(DISK_FULL)),
+            });
         }
         let bytes_max = turn.sharing.storage.loan_bytes_max();
         if let Some(bytes) = operation.ask_for_withheld() {
@@ -553,10 +579,8 @@ impl Coordinator {
         }
         let scope = operation.caller.scope;
         // The shard is gone only if all groups have left the store.
-        if let Some(id) =
-            session_of(&operation.job).filter(|_| turn.table.serves(ShardId(scope)).is_ok())
-        {
-            once::record(turn.scopes, scope, id, reply, turn.store);
+        if let Some(op) = operation.job.op().filter(|_| turn.table.serves(ShardId(scope)).is_ok()) {
+            turn.sessions().record(scope, op, reply);
         }
     }
 
@@ -576,13 +600,20 @@ impl Coordinator {
         {
             self.by_session.remove(&session);
         }
+        let is_withdrawn = matches!(&reply, Reply::Error(error) if error.is_withdrawal());
         for successor in successors {
-            if let Some(Phase::Behind(left)) =
-                self.operations.get_mut(&successor).map(|next| &mut next.phase)
+            if let Some(Operation { phase: Phase::Behind(left), caller, .. }) =
+                self.operations.get_mut(&successor)
             {
                 *left -= 1;
                 self.startable.extend((*left == 0).then_some(successor));
+                if is_withdrawn {
+                    turn.sharing.clock.expire(*caller);
+                }
             }
+        }
+        if is_withdrawn {
+            return turn.withdraw(caller);
         }
         // A later write may name any other transaction as its predecessor.
         let is_read = |op: &Op| op.is_read() || has_anchor(op) && op.calls().all(|it| it.is_read);

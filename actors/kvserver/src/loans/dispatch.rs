@@ -48,6 +48,9 @@ pub(super) struct Report {
     /// The encoded replies of each share.
     pub(super) replies: Arc<Vec<Bytes>>,
     pub(super) status: Status,
+    /// Whether the disks were full when the keys were locked. Requires feature level 14.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_disk_full: bool,
 }
 
 /// The state of a reservation.

@@ -18,14 +18,17 @@ use serde::{Deserialize, Serialize};
 use super::{
     claim::{Claim, Job, Span},
     locks::{Locks, Ticket},
-    messages::{Effect, Execution, Grant, Needs, Order, Peer, Step},
+    messages::{Effect, Envelope, Execution, Grant, Needs, Order, Peer, Step},
     places::Places,
     shared::SharedState,
     turn::Turn,
 };
 use crate::{
-    Copies, Key, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, limits::LISTED_KEYS_MAX,
-    long_replies::may_have_long_reply, shards::table::Table, store::Attempt,
+    Copies, Key, KvError, Need, OPERATION_BYTES_MAX, Op, Reply,
+    limits::{LISTED_KEYS_MAX, READ_LOAN_MS},
+    long_replies::may_have_long_reply,
+    shards::table::Table,
+    store::Attempt,
 };
 
 /// A group whose keys and values are no longer on average sends the values along with such a list.
@@ -149,6 +152,27 @@ impl Lender {
                 let step = Step::Elsewhere { loan: id.1, round: *round, owners: owners.clone() };
                 turn.send(coordinator, step);
             }
+        }
+    }
+
+    /// The timeouts of the loans that end by themselves.
+    pub(super) fn lapsing(&self, own: &Peer) -> impl Iterator<Item = Envelope> {
+        let lapses = |(id, loan): &(&LoanId, &Loan)| {
+            loan.claim.lapses && id.0 != own.group && matches!(loan.state, State::Held(..))
+        };
+        let ids = self.loans.iter().filter(lapses).map(|(id, _)| *id);
+        ids.map(|(coordinator, loan)| Envelope::new(own, Step::Lapse { coordinator, loan }))
+    }
+
+    /// LOANS-12.
+    pub(super) fn on_lapse(&mut self, id: LoanId, turn: &mut Turn<'_>) {
+        if let Some(Loan { state: state @ State::Held(_, since), .. }) = self.loans.get(&id)
+            && turn.store.time_ms() >= since + READ_LOAN_MS
+        {
+            let state = *state;
+            self.loans.remove(&id);
+            self.settled.entry(id.0).or_default().above.insert(id.1);
+            self.unlock(state, turn);
         }
     }
 
@@ -404,6 +428,7 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
     Grant {
         copies,
         is_full: store.is_full(),
+        is_disk_full: turn.outputs.is_disk_full,
         shards,
         neighbours,
         splits: table.configuration.splits,

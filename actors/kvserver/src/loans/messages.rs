@@ -68,6 +68,8 @@ pub(super) enum Step {
     Stalled { batch: u64 },
     /// From a group to itself: the queue in front of a reservation has stopped moving.
     Stuck { sequencer: GroupId, dispatch: u64 },
+    /// From a lender to itself: a loan for a read may have lasted too long. Requires feature level 14.
+    Lapse { coordinator: GroupId, loan: u64 },
 }
 
 fn first_level() -> FeatureLevel {
@@ -95,12 +97,16 @@ pub(super) struct Grant {
     /// The size of the copies, if they exceed the claim's limit and are left out. One above 0 requires feature level 6.
     #[serde(default)]
     pub(super) withheld_bytes: u64,
+    /// Whether the lender's disks are full. Requires feature level 14.
+    #[serde(default)]
+    pub(super) is_disk_full: bool,
 }
 
 serialize_used!(Grant {
     copies, is_full, shards, neighbours;
     splits if *splits > 0,
     withheld_bytes if *withheld_bytes > 0,
+    is_disk_full if *is_disk_full,
 });
 
 /// An operation with the copies of all other lenders.
@@ -200,6 +206,7 @@ impl Step {
                 ("report", number, stage)
             }
             Step::Stuck { sequencer, dispatch } => ("stuck", dispatch, sequencer.0),
+            Step::Lapse { coordinator, loan } => ("lapse", loan, coordinator.0),
             Step::Stalled { batch } => ("stalled", batch, 0),
         }
     }
@@ -271,6 +278,26 @@ impl LoanMessage {
             Execute { .. } | Executed { .. } | Return { .. } | Returned { .. } | Dispatch(_)
         )
         .then(|| self.0.id())
+    }
+
+    /// Whether it has a field of feature level 14.
+    pub(crate) fn is_newest(&self) -> bool {
+        match &self.0 {
+            Step::Lent { grant: Grant { is_disk_full, .. }, .. }
+            | Step::Report(Report { is_disk_full, .. }) => *is_disk_full,
+            Step::Lend { claim, .. } => claim.lapses,
+            _ => false,
+        }
+    }
+
+    /// Leaves those fields out, for a receiver that cannot decode them.
+    pub(crate) fn omit_newest(&mut self) {
+        match &mut self.0 {
+            Step::Lent { grant: Grant { is_disk_full, .. }, .. }
+            | Step::Report(Report { is_disk_full, .. }) => *is_disk_full = false,
+            Step::Lend { claim, .. } if claim.lapses => Arc::make_mut(claim).lapses = false,
+            _ => {}
+        }
     }
 
     /// Whether the message aborts an operation that has waited too long.

@@ -49,6 +49,11 @@
 //!     It sends long replies to remote calls only to an operation that has a turn for them. Held by
 //!     `lender_builds_one_long_reply_at_a_time_also_after_a_restart` and
 //!     `operations_that_move_much_take_turns_in_their_order`.
+//! LOANS-11. A write that has expired while it waited is not committed. It returns to its clerk, with those that follow it.
+//!     Held by `write_on_several_groups_with_an_unknown_outcome_never_overwrites_a_later_one`.
+//! LOANS-12. `DBSIZE` and `KEYS` lock a lender for a bounded time, whatever happens to their coordinator. They start again unless
+//!     they have held all groups at one moment. Held by `dbsize_whose_coordinator_dies_holds_up_no_other_group` and
+//!     `dbsize_and_keys_never_miss_a_key_that_is_renamed`.
 
 mod boarding;
 mod claim;
@@ -281,6 +286,7 @@ impl Loans {
         let mut all = self.coordinator.unsettled(table, &self.sharing);
         self.batches.sequencer.unsettled(&table.own(), &Vec::from_iter(table.owners()), &mut all);
         self.batches.participant.unsettled(&table.own(), &self.lender, &mut all);
+        all.extend(self.lender.lapsing(&table.own()));
         let hellos = COMMON_LEVELS.into_iter().filter_map(|level| self.hellos(level, store, table));
         all.extend(hellos.flatten());
         all
@@ -435,6 +441,7 @@ impl Loans {
         }
         let mut claim = Claim::of(&op, self.span(&op, parts.table));
         claim.epoch = parts.table.families.epoch();
+        claim.lapses = op.sums_all_keys() && self.sharing.clock.now_us().is_some();
         if self.changes_shared_state(&op) {
             claim.add_shared_state();
         }
@@ -718,6 +725,7 @@ impl Roles<'_> {
             Step::Stuck { sequencer, dispatch } => {
                 participant.on_stuck((sequencer, dispatch), lender, turn)
             }
+            Step::Lapse { coordinator, loan } => lender.on_lapse((coordinator, loan), turn),
             Step::Hello { .. } => {}
         }
     }

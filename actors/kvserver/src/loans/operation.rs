@@ -17,7 +17,9 @@ use super::{
     messages::{Grant, Needs, Order, Peer},
     shared::Sharing,
 };
-use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, shards::table::Table};
+use crate::{
+    Copies, Key, Need, OPERATION_BYTES_MAX, Op, limits::READ_LOAN_MS, shards::table::Table,
+};
 
 /// After this many attempts, an operation makes no more remote calls, and has its values copied.
 const REMOTE_ATTEMPTS_MAX: u32 = 64;
@@ -177,6 +179,28 @@ impl Operation {
     /// The number of attempts, once they are many. A script takes one for each key that it learns from another.
     pub(super) fn progress(&self) -> Option<u32> {
         Some(self.attempts).filter(|attempts| *attempts >= MANY_ATTEMPTS)
+    }
+
+    /// The grants of the groups to which it moves a value, or an element, of another group.
+    pub(super) fn destinations(&self) -> impl Iterator<Item = &Grant> {
+        const MOVES: [&str; 7] =
+            ["blmove", "brpoplpush", "lmove", "rename", "renamenx", "rpoplpush", "smove"];
+        let calls = self.job.op().into_iter().flat_map(Op::calls);
+        let moves = calls.filter(|call| call.command().is_some_and(|it| MOVES.contains(&it.name)));
+        moves.filter_map(|call| {
+            let (from, to) = (call.args.get(1)?, call.args.get(2)?);
+            let loan = self.loans.values().find(|loan| loan.claim.keys.contains_key(to))?;
+            loan.grant().filter(|_| !loan.claim.keys.contains_key(from))
+        })
+    }
+
+    /// LOANS-12. Whether a lender may have ended its loan before the last one has granted its own. A later round has asked
+    /// them all again.
+    pub(super) fn may_have_lapsed(&self, coordinator: GroupId, now_us: Option<u64>) -> bool {
+        let age_ms = now_us.map_or(0, |now_us| now_us.saturating_sub(self.claim.unix_us) / 1000);
+        self.claim.lapses
+            && age_ms > READ_LOAN_MS * 3 / 4
+            && self.loans.iter().any(|(group, loan)| *group != coordinator && loan.round == 0)
     }
 
     /// Lets the next attempt read the present time, since other operations may use the keys before it.

@@ -21,7 +21,7 @@ use super::{
     shares::{Serial, Share},
     turn::Turn,
 };
-use crate::{Op, once};
+use crate::Op;
 
 /// What a group keeps for one sequencer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -71,7 +71,8 @@ impl Participant {
         let is_held = matches!(account.report.status, Status::Held { .. });
         let replies = Arc::new(if is_held { run(shares, turn) } else { vec![] });
         account.ticket.take().into_iter().for_each(|ticket| lender.release(ticket, turn));
-        account.report = Report { number: *number, replies, status: Status::Free };
+        account.report =
+            Report { number: *number, replies, status: Status::Free, is_disk_full: false };
         (account.sequencer, account.wanted) = (sequencer.clone(), reservation.clone());
         if reservation.is_none() {
             turn.send(sequencer, Step::Report(account.report.clone()));
@@ -111,7 +112,8 @@ impl Participant {
                 account.ticket.take().into_iter().for_each(|it| lender.release(it, turn));
             }
             account.wanted.take_if(|_| !status.is_waiting());
-            account.report.status = status;
+            (account.report.status, account.report.is_disk_full) =
+                (status, turn.outputs.is_disk_full);
             turn.send(&account.sequencer, Step::Report(account.report.clone()));
         }
     }
@@ -151,16 +153,18 @@ impl Participant {
 }
 
 fn run(shares: &[Share], turn: &mut Turn<'_>) -> Vec<Bytes> {
-    let (level, store) = (turn.store.level(), &mut *turn.store);
-    let shares = Vec::from_iter(shares.iter().map(|it| Vec::from_iter(it.commands(level))));
-    store.prefetch(shares.iter().flatten().filter_map(Op::call).flat_map(|call| call.keys()));
-    store.serve_nothing();
+    let level = turn.store.level();
+    let mut shares = Vec::from_iter(shares.iter().map(|it| Vec::from_iter(it.commands(level))));
+    shares.iter_mut().flatten().for_each(|command| turn.sharing.clock.stamp(command));
+    turn.store.prefetch(shares.iter().flatten().filter_map(Op::call).flat_map(|call| call.keys()));
+    turn.store.serve_nothing();
     let mut apply = |command: &Op| {
-        let reply = store.apply_part(command);
-        if let Some(id) = command.session()
+        let reply = turn.store.apply_part(command);
+        if command.session().is_some()
             && let Some(key) = command.keys().next()
         {
-            once::record(turn.scopes, turn.table.shard_of(key).0, id, &reply, store);
+            let scope = turn.table.shard_of(key).0;
+            turn.sessions().record(scope, command, &reply);
         }
         reply
     };
@@ -205,11 +209,11 @@ fn held(wanted: &Reservation, turn: &mut Turn<'_>) -> Status {
 
 /// SEQUENCER-6. The clients with a serial that must not run, also if it follows a higher or equal one of the same batch.
 fn refused(serials: &[Serial], turn: &mut Turn<'_>) -> BTreeSet<u64> {
-    let (mut last, time_ms) = (BTreeMap::new(), turn.store.time_ms());
+    let mut last = BTreeMap::new();
     let is_refused = |&&Serial { slot, client_id, serial }: &&Serial| {
         let scope = ShardId::of_slot(slot, turn.table.shards()).0;
         last.insert((scope, client_id), serial) >= Some(serial)
-            || once::check(turn.scopes, scope, (client_id, serial), time_ms).is_some()
+            || !turn.sessions().takes_any(scope, (client_id, serial))
     };
     let checked = serials.iter().filter(|_| !is_planted(Bug::SessionUnchecked));
     checked.filter(is_refused).map(|one| one.client_id).collect()

@@ -243,8 +243,7 @@ impl Sequencer {
             (gone, *all) = std::mem::take(all).into_iter().partition(|(_, one)| goes(one));
             for Waiting { caller, bytes, .. } in gone.into_values() {
                 self.bytes -= bytes;
-                turn.complete(caller, None, Reply::Error(KvError::withdrawn_by(turn.table.group)));
-                turn.scopes.retract(caller);
+                turn.withdraw(caller);
             }
         }
     }
@@ -484,12 +483,13 @@ impl Sequencer {
     /// Only now may the operations of the batch be refused for their sizes or sessions, and never afterwards.
     fn commit(&mut self, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
         let (mut full, mut sizes) = (vec![], BTreeMap::<Place, u64>::new());
-        let mut spent = BTreeSet::<u64>::new();
+        let (mut spent, mut full_disks) = (BTreeSet::<u64>::new(), vec![]);
         for (group, channel) in &self.channels {
             if let Some(Status::Held { is_full, sizes: own, refused }) =
                 channel.status(self.batch_number)
             {
                 spent.extend(refused);
+                full_disks.extend(channel.is_disk_full.then_some(*group));
                 full.extend(is_full.then_some(*group));
                 sizes.extend(own);
             }
@@ -510,9 +510,21 @@ impl Sequencer {
         let most = (turn.sharing.storage.loan_bytes_max() as u64).min(BUNDLE_BYTES_MAX);
         let mut reply_bytes = 0;
         for (number, one) in self.end_batch() {
+            // LOANS-11.
+            if turn.sharing.clock.has_expired(one.caller) {
+                self.bytes -= one.bytes;
+                turn.withdraw(one.caller);
+                continue;
+            }
             if one.serials.iter().any(|serial| spent.contains(&serial.client_id)) {
                 self.waiting.insert(number, one);
                 self.on_abort(number, turn);
+                continue;
+            }
+            // A loan refuses it, with an error that fits its kind.
+            if one.may_grow() && one.uses.iter().any(|(_, group)| full_disks.contains(group)) {
+                self.waiting.insert(number, one);
+                self.lend(number, coordinator, turn);
                 continue;
             }
             let bytes = if sizes.is_empty() { 0 } else { one.reply_bytes(&mut sizes) };

@@ -17,8 +17,8 @@ use sha2::{Digest, Sha256};
 
 use crate::scripts::LoggedScripts;
 use crate::{
-    FunctionLibraries, MemoryLimit, Op, Reply, capacity::Capacities, encoding::serialize_used,
-    storage::Storage, users::Users,
+    FunctionLibraries, MemoryLimit, Op, Reply, capacity::Capacities, clock::Clock,
+    encoding::serialize_used, storage::Storage, users::Users,
 };
 
 /// The shared state at one version.
@@ -79,6 +79,11 @@ pub(crate) struct Sharing {
     pub(super) low_costs: Support,
     #[serde(default)]
     pub(crate) capacities: Capacities,
+    #[serde(default)]
+    pub(crate) clock: Clock,
+    /// The bytes of the long replies in clients' sessions at the last count, and of those that were kept since.
+    #[serde(default)]
+    pub(crate) once_bytes: usize,
 }
 
 /// Whether all groups have a feature level, and until then those that are known to have it.
@@ -96,6 +101,8 @@ serialize_used!(Sharing {
     scripts if highest.is_some(),
     low_costs if highest.is_some(),
     capacities if *capacities != Capacities::default(),
+    clock if clock.now_us().is_some(),
+    once_bytes if *once_bytes > 0,
 });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,9 @@ use super::{
     messages::{Envelope, Peer, Step},
     shared::Sharing,
 };
-use crate::{Op, Reply, Store, long_replies, shards::table::Table, waiters::Waiters};
+use crate::{
+    KvError, Op, Reply, Store, long_replies, once::Sessions, shards::table::Table, waiters::Waiters,
+};
 
 /// The outputs of applying entries. They are not part of the replicated state.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +25,8 @@ pub(crate) struct Outputs {
     pub(crate) is_muted: bool,
     /// On a small node, the size of the copies that were made for `outbox`.
     pub(crate) lent_bytes: usize,
+    /// Whether the present entry says that the group's disks are full. Every replica has the same.
+    pub(crate) is_disk_full: bool,
 }
 
 /// The rest of the machine, and the messages that an entry causes.
@@ -53,6 +57,7 @@ impl Turn<'_> {
 
     /// Gives a deferred request its reply.
     pub(super) fn complete(&mut self, caller: Caller, op: Option<&Op>, reply: Reply) {
+        self.sharing.clock.forget(caller);
         self.scopes.complete(caller, &reply);
         if let Some(op) = op
             && self.sharing.is_enabled
@@ -66,8 +71,19 @@ impl Turn<'_> {
 
     /// Gives a deferred read its reply. The read can run again, and the reply would burden the session, which moves in one piece.
     pub(super) fn complete_read(&mut self, caller: Caller, reply: Reply) {
+        self.sharing.clock.forget(caller);
         self.scopes.retract(caller);
         self.outputs.completed.push((caller, reply));
+    }
+
+    /// Sends a deferred request back to its clerk, as if it had never come.
+    pub(super) fn withdraw(&mut self, caller: Caller) {
+        self.complete_read(caller, Reply::Error(KvError::withdrawn_by(self.table.group)));
+    }
+
+    /// The sessions of clients.
+    pub(super) fn sessions(&mut self) -> Sessions<'_> {
+        Sessions { scopes: self.scopes, store: self.store, bytes: &mut self.sharing.once_bytes }
     }
 
     /// Hands a message to the relay, even one for this group.

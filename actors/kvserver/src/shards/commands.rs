@@ -109,6 +109,7 @@ impl Machine {
                 if self.store.rules().meters_scripts() {
                     self.loans.sharing.scripts.expand(&mut op);
                 }
+                self.loans.sharing.clock.stamp(&mut op);
                 self.apply_op(caller, op, scopes)
             }
             Command::Loan { from, message } => {
@@ -169,6 +170,19 @@ impl Machine {
         reply
     }
 
+    /// Executes a read that has gone through the log.
+    pub(super) fn read_in_log(&mut self, at: At, command: &Command) -> Reply {
+        let mut stamped = None;
+        if let (Command::Op(op), Some(_)) = (command, self.loans.sharing.clock.now_us()) {
+            let mut op = op.clone();
+            self.loans.sharing.clock.stamp(&mut op);
+            stamped = Some(Command::Op(op));
+        }
+        let command = stamped.as_ref().unwrap_or(command);
+        self.before_logged_read(command);
+        self.read(at, command).unwrap_or_else(|| self.query(command))
+    }
+
     /// Settles what replicas could disagree on about a read.
     pub fn before_logged_read(&mut self, command: &Command) {
         if let Command::Op(Op::Redis(call) | Op::Fetch { call, .. }) = command
@@ -189,12 +203,22 @@ impl Machine {
         let Command::Op(op) = command else { return Some(self.inspect(at, command)) };
         match self.refuse(op) {
             Some(error) => Some(Reply::Error(error)),
+            // The clerk then reads each shard by itself.
+            None if self.awaits_keys(op) && op.sums_all_keys() && !self.may_lock_to_read() => {
+                Some(Reply::Error(KvError::TooMuchToBorrow))
+            }
             None if self.awaits_keys(op) => None,
             None if op.call().is_some_and(|call| self.store.may_have_expired(call, at.time_ms)) => {
                 is_planted(Bug::ReplicaDecidesWhatIsDue).then_some(Reply::Redis(Value::NullArray))
             }
             None => Some(self.query_op(op, at.time_ms)),
         }
+    }
+
+    /// Whether a read may lock all shards. Below feature level 14, the locks of other groups would outlast an outage of this one.
+    fn may_lock_to_read(&self) -> bool {
+        self.store.rules().asks_all_groups()
+            || self.table.as_ref().is_none_or(|it| it.shards() == 1)
     }
 
     /// Executes a read at the time of the last entry.

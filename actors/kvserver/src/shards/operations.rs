@@ -4,12 +4,12 @@ use quorate_protocol::{
     GroupId,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_redis::{Access, Waiting};
+use quorate_redis::{Access, Waiting, waiters};
 use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 
 use super::{Machine, table::Table};
-use crate::{KvError, Op, RedisCall, Reply, Value, glance, long_replies, once};
+use crate::{KvError, Op, RedisCall, Reply, Value, glance, long_replies, once::Sessions};
 
 impl Machine {
     /// The shard of an operation's first key. It keeps the operation's session.
@@ -85,8 +85,19 @@ impl Machine {
 
     pub(super) fn apply_op(&mut self, caller: Caller, op: Op, scopes: &mut Scopes<Reply>) -> Reply {
         let waiting = self.waiting_of(&op);
+        let is_attempt = match (waiting, &op) {
+            (Some(Waiting::Take(ticket, _)), Op::Redis(call))
+                if self.loans.waiters_mut().releases(&ticket, &op, &self.store) =>
+            {
+                if let Some(refusal) = waiters::refusal(&self.store, call) {
+                    return Reply::Redis(refusal);
+                }
+                true
+            }
+            _ => matches!(waiting, Some(Waiting::Join(_))),
+        };
         let table = self.table.as_ref().filter(|_| self.loans.is_enabled());
-        let result = match waiting.filter(|it| !matches!(it, Waiting::Join(_))) {
+        let result = match waiting.filter(|_| !is_attempt) {
             Some(request) => Ok(self.on_waiting(request, &op)),
             None if table.is_none_or(|table| self.loans.admits(caller, &op, table)) => {
                 self.apply_now(&op, caller.scope, scopes).map_err(Some)
@@ -94,10 +105,11 @@ impl Machine {
             None => Err(None),
         };
         let reply = match (result, waiting) {
-            (
-                Ok(Reply::Redis(Value::Null | Value::NullArray | Value::Push(_))),
-                Some(join @ Waiting::Join(_)),
-            ) => self.on_waiting(join, &op),
+            (Ok(Reply::Redis(Value::Null | Value::NullArray | Value::Push(_))), Some(request))
+                if is_attempt =>
+            {
+                self.on_waiting(request, &op)
+            }
             (Ok(reply), _) => reply,
             (Err(access), _) => {
                 return self.with_loans(scopes, |loans, parts| {
@@ -114,6 +126,10 @@ impl Machine {
         reply
     }
 
+    fn sessions<'a>(&'a mut self, scopes: &'a mut Scopes<Reply>) -> Sessions<'a> {
+        Sessions { scopes, store: &self.store, bytes: &mut self.loans.sharing.once_bytes }
+    }
+
     /// Executes an operation, unless it turns out to need a key that is lent or in another group.
     fn apply_now(
         &mut self,
@@ -121,13 +137,12 @@ impl Machine {
         scope: u16,
         scopes: &mut Scopes<Reply>,
     ) -> Result<Reply, Box<Access>> {
-        if let Op::Once { client_id, serial, op } = op {
-            let id = (*client_id, *serial);
-            if let Some(reply) = once::check(scopes, scope, id, self.store.time_ms()) {
+        if let Op::Once { op: inner, .. } = op {
+            if let Some(reply) = self.sessions(scopes).check(scope, op) {
                 return Ok(reply);
             }
-            let reply = self.apply_now(op, scope, scopes)?;
-            once::record(scopes, scope, id, &reply, &self.store);
+            let reply = self.apply_now(inner, scope, scopes)?;
+            self.sessions(scopes).record(scope, op, &reply);
             return Ok(reply);
         }
         // Check here rather than in `refusal`: a retry of the write that filled the store must get

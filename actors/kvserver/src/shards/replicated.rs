@@ -61,7 +61,10 @@ impl ReplicatedMachine for Machine {
 
     fn on_input(&mut self, input: Input, effects: &mut Effects<Self>) {
         match input {
+            Input::WallTime(wall_ms) => self.loans.sharing.clock.set(wall_ms),
             Input::Time(at) => self.on_time(at),
+            Input::DiskFull(is_full) => self.outputs.is_disk_full = is_full,
+            Input::Expiry(caller, at_ms) => self.loans.sharing.clock.extend(caller, at_ms),
             Input::Level(level) => self.on_feature_level(level),
             Input::BatchApplied => {
                 effects.completed = self.take_completed();
@@ -115,6 +118,13 @@ impl ReplicatedMachine for Machine {
 }
 
 impl Policy<Self> for Machine {
+    const FOLLOWS_WALL_CLOCK: bool = true;
+
+    /// A message about loans may commit a deferred write.
+    fn may_expire(command: &Command) -> bool {
+        matches!(command, Command::Op(_) | Command::Loan { .. })
+    }
+
     fn weight(command: &Command) -> usize {
         match command {
             Command::Op(op) => op.weight(),
@@ -135,9 +145,7 @@ impl Policy<Self> for Machine {
 
     fn frees_room(command: &Command) -> bool {
         match command {
-            Command::Op(op) => {
-                !Divided::of(op).map_or_else(|| op.calls().any(adds_data), Divided::may_grow)
-            }
+            Command::Op(op) => !Divided::of(op).map_or_else(|| op.adds_data(), Divided::may_grow),
             // It would rewrite the keys that it moves.
             Command::Regroup { .. } => false,
             // Lent keys must come back, a backup must be possible, and shards must move to further nodes.
@@ -155,9 +163,13 @@ impl Policy<Self> for Machine {
             .then_some((needed, Reply::Error(KvError::FeatureLevel { needed })))
     }
 
-    fn enter_log(command: &mut Command, _: FeatureLevel) {
-        if let Command::Op(op) = command {
-            op.enter_log();
+    fn enter_log(command: &mut Command, level: FeatureLevel) {
+        match command {
+            Command::Op(op) => op.enter_log(),
+            Command::Loan { message, .. } if !level.rules().asks_all_groups() => {
+                message.omit_newest()
+            }
+            _ => {}
         }
     }
 
@@ -219,8 +231,7 @@ impl Policy<Self> for Machine {
     }
 
     fn read_in_log(machine: &mut Self, at: At, command: &Command) -> Reply {
-        machine.before_logged_read(command);
-        machine.read(at, command).unwrap_or_else(|| machine.query(command))
+        machine.read_in_log(at, command)
     }
 
     fn must_defer(machine: &Self, read: &Command) -> bool {
@@ -283,11 +294,4 @@ fn is_awaited(command: &Command, reply: &Reply) -> bool {
 
 fn is_provisional(refusal: &Reply) -> bool {
     matches!(refusal, Reply::Error(KvError::CrossShard))
-}
-
-/// Whether a command may need more disk space. Those that only move an element do not, and workers take their jobs with them.
-fn adds_data(call: &RedisCall) -> bool {
-    const MOVES: [&str; 4] = ["blmove", "brpoplpush", "lmove", "rpoplpush"];
-    let name = call.command().map_or("", |command| command.name);
-    call.may_grow() && !MOVES.contains(&name) || call.is_script() && !call.is_read
 }

@@ -20,7 +20,7 @@ impl Machine {
         }
     }
 
-    /// Whether a closing shard takes an operation, since it waits for its parcels (WAITERS-3).
+    /// Whether a closing shard takes an operation, since it waits for its parcels.
     pub(super) fn may_end_a_wait(&self, op: &Op) -> bool {
         match self.waiting_of(op) {
             Some(Waiting::Stay(ticket, _) | Waiting::Take(ticket, _)) => {

@@ -324,7 +324,11 @@ fn keyspace_wide_commands_are_atomic_within_limits() {
     let many: String =
         (0..=LISTED_KEYS_MAX).map(|number| format!(" {}{number} 1", key(2, ""))).collect();
     store.ask(&format!("mset{many}"));
-    assert_eq!(store.run(atomic(&["keys *"])), Reply::Error(KvError::TooMuchToBorrow));
+    let Reply::Each(alone) = store.run(atomic(&["keys *"])) else { panic!("it is refused") };
+    let count = LISTED_KEYS_MAX as usize + 4;
+    assert!(matches!(&alone[..], [Reply::Redis(Value::Array(keys))] if keys.len() == count));
+    let after_a_write = store.run(atomic(&["del a:key c:key", "keys *"]));
+    assert!(after_a_write == Reply::Error(KvError::TooMuchToBorrow));
     assert_eq!(store.begin(2, op("flushall")), Reply::Deferred);
     while !store.groups.completed.contains_key(&(2, 1)) {
         assert!(store.groups.deliver());

@@ -1,5 +1,6 @@
 //! Tests retries by clients that manage their own session.
 
+use bytes::Bytes;
 use quorate_kvserver::{
     KEPT_ANSWER_BYTES_MAX, KvError, Machine, Op, Reply, Value, client_id,
     commands::errors::NOT_AN_INTEGER,
@@ -59,27 +60,61 @@ fn serial_older_than_the_latest_is_never_executed() {
 
 #[test]
 fn extreme_serials_are_handled_safely() {
-    let mut group = Group::new();
-    for serial in [0, 1, u64::MAX - 1, u64::MAX, u64::MAX] {
+    let (mut group, highest) = (Group::new(), i64::MAX.unsigned_abs());
+    for serial in [0, 1, highest - 1, highest, highest] {
         group.once(7, serial, add(1));
     }
-    assert_eq!(group.once(7, u64::MAX, add(1)), sum(4));
+    assert_eq!(group.once(7, highest, add(1)), sum(4));
     assert_eq!(group.once(7, 0, add(1)), Reply::Error(KvError::AnswerNotKept));
 }
 
+/// Stores a value, and takes it in a session.
+fn take(group: &mut Group, (client_id, serial): (u64, u64), value: &Bytes) -> Reply {
+    let set = Op::command(["set".into(), "long".into(), value.clone()]);
+    group.machine.execute_alone(At { index: Index(1), time_ms: group.time_ms }, set.into());
+    group.once(client_id, serial, Op::command(["getdel", "long"]))
+}
+
 #[test]
-fn oversized_reply_is_not_cached_for_retries() {
-    let mut group = Group::new();
-    for (serial, bytes) in [(1, KEPT_ANSWER_BYTES_MAX), (2, KEPT_ANSWER_BYTES_MAX + 1)] {
-        let value = vec![b'x'; bytes];
-        let take = || Op::command(["getdel", "long"]);
-        group.once(8, serial, Op::command([b"set".to_vec(), b"long".to_vec(), value.clone()]));
-        let first = group.once(7, serial, take());
-        assert_eq!(first, Reply::Redis(Value::bulk(value)));
-        let again = group.once(7, serial, take());
-        let is_kept = bytes <= KEPT_ANSWER_BYTES_MAX;
-        assert_eq!(again, if is_kept { first } else { Reply::Error(KvError::AnswerNotKept) });
+fn long_reply_is_kept_for_retries_from_its_feature_level_on() {
+    let value = Bytes::from(vec![b'x'; KEPT_ANSWER_BYTES_MAX + 1]);
+    let (first, forgotten) = (Value::bulk(value.clone()), Reply::Error(KvError::AnswerNotKept));
+    for (level, again) in [(13, forgotten), (14, Reply::Redis(first.clone()))] {
+        let mut group = Group::new();
+        group.machine = Machine::whole();
+        group.machine.on_feature_level(FeatureLevel(level));
+        assert_eq!(take(&mut group, (7, 1), &value), Reply::Redis(first.clone()));
+        assert_eq!(group.once(7, 1, Op::command(["getdel", "long"])), again);
     }
+}
+
+#[test]
+fn command_whose_reply_might_not_be_kept_is_refused_beforehand() {
+    let (mut group, value) = (Group::new(), Bytes::from(vec![b'x'; 15 << 20]));
+    let is_taken = |reply| reply == Reply::Redis(Value::bulk(value.clone()));
+    assert!((1..20).all(|serial| is_taken(take(&mut group, (1, serial), &value))), "one session");
+    assert!((2..=5).all(|client_id| is_taken(take(&mut group, (client_id, 1), &value))));
+    let refusal = take(&mut group, (6, 1), &value);
+    assert!(matches!(refusal, Reply::Redis(Value::Error(text)) if text.starts_with(b"OOM")));
+    assert!(group.machine.store().get(b"long").is_some());
+    assert_eq!(group.once(6, 1, add(1)), sum(1), "a short reply needs no room");
+    assert!(is_taken(take(&mut group, (5, 2), &value)), "it replaces its own reply");
+    group.time_ms = 2 * EXPIRY_MS;
+    assert!(is_taken(take(&mut group, (6, 2), &value)));
+}
+
+#[test]
+fn other_command_under_a_used_serial_is_an_error() {
+    let mut group = Group::new();
+    assert_eq!(group.once(7, 1, add(1)), sum(1));
+    for other in [add(2), Op::command(["decrby", "n", "1"]), Op::command(["incrby", "m", "1"])] {
+        let reply = group.once(7, 1, other);
+        assert!(
+            matches!(reply, Reply::Redis(Value::Error(text)) if text.starts_with(b"ERR not ex"))
+        );
+    }
+    assert_eq!(group.once(7, 1, Op::command(["INCRBY", "n", "1"])), sum(1));
+    assert_eq!(group.once(7, 2, add(0)), sum(1));
 }
 
 #[test]

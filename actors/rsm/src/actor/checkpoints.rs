@@ -313,6 +313,7 @@ impl Checkpoints {
         let metadata = Metadata {
             position: position.clone(),
             time_ms: replica.time_ms(),
+            origin: replica.origin(),
             origins: replica.origins().clone(),
             scopes: match is_planted(Bug::SessionsNotSaved) {
                 true => Scopes::default(),

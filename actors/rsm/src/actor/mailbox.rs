@@ -23,6 +23,8 @@ pub struct Submit<M: ReplicatedMachine> {
     pub requests: Vec<(u64, Request<M::Command>)>,
     /// The retry policy.
     pub placing: Placing,
+    /// The agreed wall time after which they must not take effect, in Unix milliseconds; 0 for never (RSM-13).
+    pub expires_ms: u64,
     /// Where the answers go.
     pub reply: Sender<Answers<M::Reply>>,
 }

@@ -19,6 +19,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let effects = &mut Effects::default();
         let restored = Replica::restore(state, self.limits.supports, effects);
         let former = std::mem::replace(&mut self.replica, restored);
+        self.wall.learn(self.replica.wall_ms(), out.now);
         out.send(Outbound::Garbage(Garbage { what: Box::new(former), bytes: 0 }));
         if std::mem::take(&mut self.tracks_changes) {
             self.track_changes(true, out);

@@ -60,6 +60,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let at = self.at(out.now);
         let (mut answered, mut undecided) = (Vec::with_capacity(reads.len()), vec![]);
         let mut budget = ReplyBudget::default();
+        // RSM-12. Only an entry can tell which deadlines have passed.
+        let awaits_time = !self.wall.has_counted_downtime
+            && self.replica.origin().is_some()
+            && machine.signals().due.is_some();
         for Read { request, waiter } in reads {
             if budget.puts_off::<M>(&request.command) {
                 answered.push((waiter, Outcome::Early));
@@ -67,7 +71,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             }
             self.executed.fetch_add(1, Relaxed);
             // RSM-8. Below the oldest level, it goes into the entry that raises the group.
-            let answer = match M::is_read(&request.command) && self.level().is_served() {
+            let answer = match M::is_read(&request.command)
+                && self.level().is_served()
+                && !(awaits_time && M::Policy::may_expire(&request.command))
+            {
                 true => M::Policy::read(machine, at, &request.command),
                 false => Answer::Undecided,
             };

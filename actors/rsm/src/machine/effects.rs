@@ -30,13 +30,19 @@ impl<'a, M: ReplicatedMachine> Context<'a, M> {
     }
 }
 
-/// An event other than a command. Only the first two variants come from the log, so only they may
+/// An event other than a command. Only the first five variants come from the log, so only they may
 /// change the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Input {
+    /// An entry begins at this wall time, in Unix milliseconds. [`Input::Time`] follows.
+    WallTime(u64),
     /// An entry begins, and advances log time.
     Time(At),
+    /// The commands of an entry follow. Their proposer was short of disk space, or not.
+    DiskFull(bool),
+    /// A deferred write must not take effect after this wall time. Each retry of it brings a new one.
+    Expiry(Caller, u64),
     /// The group has this feature level. It has risen, or the machine was just restored.
     Level(FeatureLevel),
     /// The commands of an entry are applied. The rsm takes `completed` and `garbage` next.

@@ -7,6 +7,14 @@ use super::{At, ReplicatedMachine};
 /// The rules for the commands of a machine that is sharded, blocks reads, or changes its formats
 /// during rolling upgrades. Every rule has a default, and `()` has only those.
 pub trait Policy<M: ReplicatedMachine> {
+    /// Whether the machine gets [`Input::WallTime`](super::Input::WallTime), and its log time counts a downtime.
+    const FOLLOWS_WALL_CLOCK: bool = false;
+
+    /// Whether a command depends on that clock. Its client must repeat it after [`Outcome::Early`](crate::Outcome::Early).
+    fn may_expire(_command: &M::Command) -> bool {
+        false
+    }
+
     /// Approximate size of a command in the log. Large commands do not share a batch. Override this
     /// if estimating is faster than encoding.
     fn weight(command: &M::Command) -> usize {

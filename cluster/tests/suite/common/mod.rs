@@ -372,6 +372,7 @@ impl Wire {
                 Some(Frame::Envelope { body, .. }) => {
                     return Some(format!("Parcel {}", body.escape_ascii()));
                 }
+                Some(Frame::Clocks(_)) => continue,
                 Some(other) => return Some(format!("{other:?}")),
                 None => {}
             }

@@ -4,6 +4,8 @@
 //! The gateway blocks the client instead. It sends the command as a read to check for data, and
 //! then retries the command.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 
 use super::{
@@ -219,7 +221,8 @@ pub(super) fn readiness(reader: &Reader<'_>, args: &[Bytes]) -> Option<Value> {
 /// must not affect the client.
 pub fn narrowed(args: &[Bytes], ready: &[Bytes]) -> Vec<Bytes> {
     let name = args[0].to_ascii_lowercase();
-    let is_ready = |key: &&Bytes| ready.contains(key);
+    let ready = BTreeSet::from_iter(ready);
+    let is_ready = |key: &&Bytes| ready.contains(*key);
     match &name[..] {
         _ if ready.is_empty() => args.to_vec(),
         b"blmove" | b"brpoplpush" => args.to_vec(),
@@ -244,6 +247,24 @@ pub fn narrowed(args: &[Bytes], ready: &[Bytes]) -> Vec<Bytes> {
             [args[0].clone()].into_iter().chain(keys).chain([last.clone()]).collect()
         }
     }
+}
+
+/// Divides the keys that a command waits for into parts. Returns the arguments of a poll for each.
+pub fn polls<Part: Ord>(call: &RedisCall, part_of: impl Fn(&Bytes) -> Part) -> Vec<Vec<Bytes>> {
+    let mut parts: BTreeMap<Part, (Vec<Bytes>, Vec<Bytes>)> = BTreeMap::new();
+    let group = call.command().map_or("", |command| command.group);
+    let stream = ReadOptions::read(&call.args).ok().filter(|_| group == "stream");
+    for (at, key) in awaited_keys(call).enumerate() {
+        let (keys, ids) = parts.entry(part_of(key)).or_default();
+        keys.push(key.clone());
+        ids.extend(stream.as_ref().and_then(|it| it.ids.get(at)).cloned());
+    }
+    let poll = |(keys, ids): (Vec<Bytes>, Vec<Bytes>)| match (&stream, group) {
+        (Some(it), _) => [&call.args[..call.args.len() - 2 * it.keys.len()], &keys, &ids].concat(),
+        (None, "list") => [&["blpop".into()], &keys[..], &["0".into()]].concat(),
+        (None, _) => [&["bzpopmin".into()], &keys[..], &["0".into()]].concat(),
+    };
+    parts.into_values().map(poll).collect()
 }
 
 /// The reply on timeout.

@@ -338,16 +338,22 @@ fn refcount(_: &Reader<'_>, entry: &Entry) -> Answer {
 
 fn keys(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let (mut found, mut bytes) = (vec![], 0);
-    for (_, entry) in reader.entries_from((0, 0)) {
-        if glob::fits(&args[1], entry.key(), false) {
-            bytes += 8 + entry.key().len();
-            if bytes > ANSWER_BYTES_MAX {
-                return Err(Value::error(format!(
-                    "ERR the keys exceed {ANSWER_BYTES_MAX} bytes together: use SCAN"
-                )));
-            }
-            found.push(Value::bulk(Bytes::copy_from_slice(entry.key())));
+    let own = reader.entries_from((0, 0)).map(|(_, entry)| entry.key());
+    let own = own.filter(|key| glob::fits(&args[1], key, false)).map(Bytes::copy_from_slice);
+    let is_asked = reader.slots == ALL_SLOTS;
+    let others = is_asked.then(|| reader.store.lenders_keys(reader.database, &args[1]));
+    // The lenders do not wait for long.
+    if matches!(others, Some(Some(_))) && reader.store.awaits_answers() {
+        return Ok(Value::Array(found));
+    }
+    for key in own.chain(others.flatten().into_iter().flatten()) {
+        bytes += 8 + key.len();
+        if bytes > ANSWER_BYTES_MAX {
+            return Err(Value::error(format!(
+                "ERR the keys exceed {ANSWER_BYTES_MAX} bytes together: use SCAN"
+            )));
         }
+        found.push(Value::bulk(key));
     }
     Ok(Value::Array(found))
 }
@@ -358,6 +364,9 @@ pub(super) fn record_reach(store: &mut Store, name: &str, call: &RedisCall) {
     let (database, args) = (store.numbering().stored(call.database), &call.args);
     let number = |arg: &Bytes| std::str::from_utf8(arg).ok()?.parse::<u64>().ok();
     match name {
+        "keys"
+            if slots == ALL_SLOTS
+                && args.get(1).is_some_and(|it| store.lenders_keys(database, it).is_some()) => {}
         "keys" => store.record_walk(database, slots, (0, u64::MAX)),
         "randomkey" => {
             let (slot, hash) = random_place(mix(call.unix_us));

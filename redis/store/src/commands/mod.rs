@@ -63,7 +63,7 @@ mod versions;
 pub mod waiters;
 
 pub use self::{
-    blocking::{NOTHING, awaited, awaited_keys, goes_on_waiting, narrowed, waits_us},
+    blocking::{NOTHING, awaited, awaited_keys, goes_on_waiting, narrowed, polls, waits_us},
     by_name::ByName,
     command::StoreCommand,
     dispatch::{apply, apply_at_once, query},

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{apply, awaited_keys, floats, query, streams::ReadOptions};
+use super::{apply, floats, query, streams::ReadOptions};
 use crate::{Key, RedisCall, Store, Value};
 
 /// Commands of one kind on one key are ready together.
@@ -18,13 +18,26 @@ pub fn kind(call: &RedisCall) -> Option<Kind> {
     Some([b">", &options.group?.0[..]].concat().into())
 }
 
-/// Whether a key has something for a blocking command.
-pub fn is_ready(store: &Store, call: &RedisCall, key: &Key) -> bool {
-    let args = super::narrowed(&call.args, std::slice::from_ref(key));
-    let poll =
-        RedisCall { args, is_read: true, user: Bytes::new(), attachment: None, ..call.clone() };
-    awaited_keys(call).any(|own| own == key)
-        && matches!(query(store, &poll, store.time_ms()), Value::Array(_))
+/// For how many commands like this one a key has something. The command must have a [`kind`]. The cost does not depend on its
+/// other keys.
+pub fn supply(store: &Store, call: &RedisCall, key: &Key) -> usize {
+    let word = |word: &'static str| Bytes::from_static(word.as_bytes());
+    let args = match call.command().map_or("", |command| command.group) {
+        "list" => vec![word("llen"), key.clone()],
+        "sorted-set" => vec![word("zcard"), key.clone()],
+        _ => {
+            let Ok(ReadOptions { keys, .. }) = ReadOptions::read(&call.args) else { return 0 };
+            [&call.args[..call.args.len() - 2 * keys.len()], &[key.clone(), word(">")]].concat()
+        }
+    };
+    let RedisCall { database, unix_us, .. } = *call;
+    let poll = RedisCall { is_read: true, database, unix_us, ..RedisCall::new(args) };
+    match query(store, &poll, store.time_ms()) {
+        Value::Integer(elements) => elements as usize,
+        // One consumer may take all new entries.
+        Value::Array(_) => 1,
+        _ => 0,
+    }
 }
 
 /// Returns the error for a blocking command whose user was removed while it waited. A change of rules lets it go on.

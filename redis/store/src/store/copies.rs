@@ -323,7 +323,10 @@ impl<'a> Copier<'a> {
         keys.filter(|key| known.insert(key)).for_each(|key| self.add(key, None, need));
         let copied = self.copies.entries.iter().filter(|it| it.value != ValueCopy::Absent);
         self.copies.unlisted = self.store.unlisted(shards, &listed, copied.map(EntryCopy::address));
-        let answer = |question: &Bytes| (question.clone(), self.store.answer(question, shards));
+        let answer = |question: &Bytes| {
+            let keys = self.store.matching_keys(question, shards);
+            (question.clone(), keys.unwrap_or_else(|| self.store.answer(question, shards)))
+        };
         self.copies.unlisted.answers = stretches.questions.iter().map(answer).collect();
         true
     }

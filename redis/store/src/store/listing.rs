@@ -2,7 +2,7 @@
 //!
 //! Each lender describes the keys that it has not copied: how many there are, and where. That answers `DBSIZE`. A flush is
 //! passed on to the lenders. A command that walks over keys asks for the stretch that it would see, for the next attempt.
-//! So does a search, for what each lender finds.
+//! So does a search, for what each lender finds, and `KEYS` for the keys that match.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,10 +11,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use quorate_protocol::{decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, Store, hash};
-use crate::Database;
+use crate::{ANSWER_BYTES_MAX, Database, commands::glob};
 
 /// Each attempt that lacks keys asks for this many times as much as the one before, since a script may scan in a loop.
 const STRETCH_GROWTH: u64 = 8;
@@ -306,6 +307,43 @@ impl Store {
         if !is_enough {
             self.lacking().into_iter().for_each(|it| it.add((database, gap), keys));
         }
+    }
+
+    /// The lenders' keys that match a pattern, if the running attempt leaves the matching to them. They are none until they
+    /// have been asked, and the attempt is then undone.
+    pub(crate) fn lenders_keys(&self, database: Database, pattern: &Bytes) -> Option<Vec<Bytes>> {
+        // The attempt may have changed a key that it has borrowed.
+        let access = self.access.as_ref().filter(|it| {
+            it.listing.has_stretches()
+                && it.borrowed.is_empty()
+                && it.listing.unlisted.flushed.is_empty()
+        })?;
+        (self.rules().asks_all_groups() && self.has_lenders()).then_some(())?;
+        let mut all = vec![];
+        for answer in access.listing.ask(encode(&(database, pattern))).unwrap_or_default() {
+            all.extend(decode::<Option<Vec<Bytes>>>(&answer).ok()??);
+        }
+        Some(all)
+    }
+
+    /// Whether the running attempt will be undone, because it has a question for its lenders.
+    pub(crate) fn awaits_answers(&self) -> bool {
+        self.listing().is_some_and(|it| it.unanswered.get().is_some())
+    }
+
+    /// Answers the question of [`Store::lenders_keys`] for these shards. Returns `None` for any other question.
+    pub(super) fn matching_keys(&self, question: &[u8], shards: &[Span]) -> Option<Bytes> {
+        let question = decode::<(Database, Bytes)>(question).ok();
+        let (database, pattern) = question.filter(|_| self.rules().asks_all_groups())?;
+        let keys = self.walk(database, shards, 0).map(|(_, entry)| entry.key());
+        let mut bytes = 0;
+        let copy = |key: &[u8]| {
+            bytes += 8 + key.len();
+            (bytes <= ANSWER_BYTES_MAX).then(|| Bytes::copy_from_slice(key))
+        };
+        let found: Option<Vec<Bytes>> =
+            keys.filter(|key| glob::fits(&pattern, key, false)).map(copy).collect();
+        Some(encode(&found))
     }
 
     /// Records that a command is about to count or flush these hash slots. For a part of a shard, it needs the keys.

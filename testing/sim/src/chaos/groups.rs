@@ -94,7 +94,10 @@ pub(super) async fn status(world: &World, node: NodeId, group: GroupId) -> Optio
 async fn read<M: ReplicatedMachine>(rsm: &Mailbox<ToRsm<M>>, command: M::Command) {
     let request = Request { client_id: 0, serial: 0, acked_below: 0, after: 0, command };
     let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
-    ask(|reply| rsm.send(rsm.name(), ToRsm::Submit(Submit { requests, placing, reply }))).await;
+    ask(|reply| {
+        rsm.send(rsm.name(), ToRsm::Submit(Submit { requests, placing, expires_ms: 0, reply }))
+    })
+    .await;
 }
 
 /// Sends a read to every replica of every group, so that each learns all chosen entries.

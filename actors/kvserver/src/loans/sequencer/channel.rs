@@ -34,6 +34,9 @@ pub(super) struct Channel {
     shares: Vec<Share>,
     /// One for each share that has no reply.
     origins: Vec<Origin>,
+    /// What the last report has said about the group's disks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_disk_full: bool,
 }
 
 impl Channel {
@@ -102,6 +105,7 @@ impl Channel {
 
     /// Takes a report that has news.
     pub(super) fn on_report(&mut self, report: Report) {
+        self.is_disk_full = report.is_disk_full;
         self.has_long_replies = report.weight() > KEPT_BYTES_MAX;
         (self.is_unanswered, self.is_silent, self.status) = (false, false, report.status);
         self.sent = Arc::new(Dispatch { number: report.number, ..Dispatch::default() });

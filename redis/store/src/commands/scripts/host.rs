@@ -363,8 +363,12 @@ impl<'a, 'w> Redis<'a, 'w> {
                 self.publish(channel, message, name == "spublish")
             }
             ("time", [_]) => {
-                let unix_ms = self.writer.store.clock_ms();
-                let micros = unix_ms % 1000 * 1000 + (self.writer.unix_us % 1000) as i64;
+                let (store, own_us) = (&mut self.writer.store, self.writer.unix_us);
+                let unix_ms = match store.rules().has_wall_clock() && own_us > 0 {
+                    true => (own_us / 1000).cast_signed(),
+                    false => store.clock_ms(),
+                };
+                let micros = unix_ms % 1000 * 1000 + (own_us % 1000) as i64;
                 let parts = [unix_ms / 1000, micros];
                 Value::Array(parts.map(|part| Value::bulk(part.to_string())).into())
             }

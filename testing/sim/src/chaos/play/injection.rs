@@ -180,7 +180,7 @@ impl Player {
                 names.into_iter().filter(|name| ctx.crash(*name, *mode).is_ok()).count() > 0
             }
             Fault::Clock { node, by_ms } => {
-                world.node(*node).ctx.jump_clock(*by_ms);
+                world.jump_clock(*node, *by_ms);
                 true
             }
             Fault::Checkpoint { node } => {
