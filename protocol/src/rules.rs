@@ -86,4 +86,6 @@ rules! {
     14: wakes_waiters,
     /// Other groups match the pattern of `KEYS` themselves, and say whether their disks are full.
     14: asks_all_groups,
+    /// The lowest bits of a `SCAN` cursor also count the changes of the families.
+    14: has_long_scan_marks,
 }

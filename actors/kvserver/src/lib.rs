@@ -112,12 +112,13 @@ pub use messages::{DISK_FULL, KvError, Reply};
 pub use once::client_id;
 pub use op::Op;
 pub use quorate_redis::{
-    ANSWER_BYTES_MAX, CHUNK_BYTES_MAX, CURSOR_POSITION, Changes, Chunks, CollectionPart, Copies,
-    Database, Deadline, DecodeError, Deletions, EvictionPolicy, FORMAT, Flavor, Form, Function,
-    FunctionLibraries, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, KeyEvent, KeyRecord, Kind,
-    LIBRARIES_BYTES_MAX, MemoryLimit, Need, Neighbours, OPERATION_BYTES_MAX, Object, OfflineStore,
-    Pair, PairExtras, Publication, RedisCall, Row, STRING_BYTES_MAX, Server, Snapshot,
-    VALUE_BYTES_MAX, Value, Version, Versioned, Watched, canonical_i64, commands, users,
+    ANSWER_BYTES_MAX, CHUNK_BYTES_MAX, CURSOR_CARRY, CURSOR_POSITION, Changes, Chunks,
+    CollectionPart, Copies, Database, Deadline, DecodeError, Deletions, EvictionPolicy, FORMAT,
+    Flavor, Form, Function, FunctionLibraries, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key,
+    KeyEvent, KeyRecord, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Need, Neighbours,
+    OPERATION_BYTES_MAX, Object, OfflineStore, Pair, PairExtras, Publication, RedisCall, Row,
+    STRING_BYTES_MAX, Server, Snapshot, VALUE_BYTES_MAX, Value, Version, Versioned, Watched,
+    canonical_i64, commands, users,
 };
 pub use quorate_redis::{
     Attachment, EventClasses, Mark, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting,

@@ -14,6 +14,9 @@ pub const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// operation must fit one message between nodes.
 pub const OPERATION_BYTES_MAX: usize = 63 * 1024 * 1024;
 
-/// The bits of a SCAN cursor that hold its hash slot and key hash. The seven above them tell which families it has seen, so a
+/// The bits of a SCAN cursor that hold its hash slot and key hash. The seven above them count the changes of the families, so a
 /// cursor stays below 2^53.
 pub const CURSOR_POSITION: u64 = (1 << 46) - 1;
+
+/// Once the families have changed, these bits of a SCAN cursor continue that count instead of holding the end of the hash.
+pub const CURSOR_CARRY: u64 = (1 << 10) - 1;

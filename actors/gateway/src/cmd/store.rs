@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    CURSOR_POSITION, HASH_SLOT_COUNT, Op, RedisCall, Row,
+    CURSOR_CARRY, CURSOR_POSITION, HASH_SLOT_COUNT, Op, RedisCall, Row,
     commands::{self, StoreCommand},
 };
 use quorate_shardmaster::ShardId;
@@ -64,7 +64,8 @@ fn own_slots(node: &NodeInfo, is_read: bool) -> Vec<(u16, u16)> {
 fn scanned(call: &mut Call<'_>, slots: &[(u16, u16)]) -> Option<(u16, u16)> {
     let cursor = std::str::from_utf8(call.arg(1)).ok().and_then(|text| text.parse::<u64>().ok());
     // The store reports an invalid cursor.
-    let mark = cursor.filter(|cursor| *cursor < 1 << 53).unwrap_or_default() & !CURSOR_POSITION;
+    let marked = cursor.filter(|cursor| (CURSOR_POSITION + 1..1 << 53).contains(cursor));
+    let mark = marked.unwrap_or_default() & (!CURSOR_POSITION | CURSOR_CARRY);
     let at = (cursor.unwrap_or_default() & !mark) >> 32;
     let next = slots.iter().find(|(_, last)| at <= u64::from(*last))?;
     let first = next.0.max(at as u16);

@@ -149,17 +149,23 @@ fn watch_notices_a_key_that_came_and_went_across_a_change() {
 
 #[test]
 fn scan_returns_keys_that_move_behind_its_cursor() {
-    let (mut store, mut cursor, mut seen) = (Store::new(), Bytes::from("0"), BTreeSet::new());
-    for turn in 0..12 {
-        let scan = RedisCall::new(vec!["scan".into(), cursor, "count".into(), "50".into()]);
-        let reply = store.run(Op::Redis(RedisCall { slots: vec![(0, BORDER - 1)], ..scan }));
-        let Reply::Redis(Value::Array(reply)) = reply.without_epoch().0 else { panic!() };
-        let [Value::Bulk(next), Value::Array(keys)] = &reply[..] else { panic!("{reply:?}") };
-        seen.extend(keys.iter().map(|key| format!("{key:?}")));
-        cursor = next.clone();
-        assert!(turn != 1 || store.gather(BORDER));
+    // Seven bits of the cursor alone would not tell 254 changes from none.
+    for changes in [1, 254] {
+        let (mut store, mut cursor, mut seen) = (Store::new(), Bytes::from("0"), BTreeSet::new());
+        assert!(changes == 1 || store.gather(1));
+        for turn in 0..12 {
+            let scan = RedisCall::new(vec!["scan".into(), cursor, "count".into(), "50".into()]);
+            let reply = store.run(Op::Redis(RedisCall { slots: vec![(0, BORDER - 1)], ..scan }));
+            let Reply::Redis(Value::Array(reply)) = reply.without_epoch().0 else { panic!() };
+            let [Value::Bulk(next), Value::Array(keys)] = &reply[..] else { panic!("{reply:?}") };
+            seen.extend(keys.iter().map(|key| format!("{key:?}")));
+            cursor = next.clone();
+            for left in (0..changes).rev().filter(|_| turn == 1) {
+                assert!(store.gather([BORDER, 0][left % 2]));
+            }
+        }
+        assert_eq!(seen.len(), store.keys.len(), "{changes} changes");
     }
-    assert_eq!(seen.len(), store.keys.len());
 }
 
 #[test]

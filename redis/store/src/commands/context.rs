@@ -135,11 +135,6 @@ impl Reader<'_> {
         }
     }
 
-    /// The number of changes to the families so far.
-    pub(super) fn family_epoch(&self) -> u64 {
-        self.store.families().epoch()
-    }
-
     /// Returns the slot after the last covered one, if any.
     pub(super) fn slot_behind(&self) -> Option<u16> {
         self.slots.last().map(|(_, last)| last + 1).filter(|slot| *slot < HASH_SLOT_COUNT)

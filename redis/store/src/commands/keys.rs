@@ -378,6 +378,7 @@ pub(super) fn record_reach(store: &mut Store, name: &str, call: &RedisCall) {
             let count =
                 counts.filter_map(|pair| number(&pair[1])).fold(SCAN_COUNT as u64, u64::max);
             let cursor = args.get(1).and_then(number).unwrap_or_default() & CURSOR_POSITION;
+            let cursor = cursor & !store.scan_mark().0;
             // One more key gives the next cursor.
             store.record_walk(database, slots, (cursor, count.saturating_add(1)));
         }
@@ -425,13 +426,12 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         }
         at += 2;
     }
-    let epoch = reader.family_epoch().checked_sub(1).map_or(0, |epoch| 1 + epoch % 127);
-    let mark = epoch * (CURSOR_POSITION + 1);
-    if mark > 0 && cursor > 0 && cursor & !CURSOR_POSITION != mark {
+    let (mask, mark) = reader.store.scan_mark();
+    if cursor > 0 && cursor & mask != mark {
         // Keys may have moved to a hash slot that the scan has passed, so it starts over.
         return Ok(Value::Array(vec![Value::bulk(mark.to_string()), Value::Array(vec![])]));
     }
-    let cursor = cursor & !mark;
+    let cursor = cursor & !mask;
     let slot = u16::try_from(cursor >> 32).ok().filter(|slot| *slot < HASH_SLOT_COUNT);
     let mut entries = slot.into_iter().flat_map(|slot| reader.entries_from((slot, cursor as u32)));
     let (mut found, mut seen, mut last, mut bytes) = (vec![], 0, None, 0);
@@ -439,8 +439,8 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         let Some((slot, entry)) = entries.next() else {
             break reader.slot_behind().map_or(0, |slot| mark | u64::from(slot) << 32);
         };
-        let place = u64::from(slot) << 32 | u64::from(crate::store::hash(entry.key()));
-        // Keys with the same hash stay in one batch, because a cursor cannot separate them.
+        let place = (u64::from(slot) << 32 | u64::from(crate::store::hash(entry.key()))) & !mask;
+        // Keys at the same place stay in one batch, because a cursor cannot separate them.
         if (seen >= count || bytes > ANSWER_BYTES_MAX / 2) && last != Some(place) {
             break mark | place;
         }

@@ -15,7 +15,7 @@ use quorate_protocol::{decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, Store, hash};
-use crate::{ANSWER_BYTES_MAX, Database, commands::glob};
+use crate::{ANSWER_BYTES_MAX, CURSOR_CARRY, CURSOR_POSITION, Database, commands::glob};
 
 /// Each attempt that lacks keys asks for this many times as much as the one before, since a script may scan in a loop.
 const STRETCH_GROWTH: u64 = 8;
@@ -287,6 +287,14 @@ impl Store {
         Some(self.access.as_mut()?.listing.lacking.get_or_insert_default())
     }
 
+    /// Returns the bits of a `SCAN` cursor that count the changes of the families, and their value now.
+    pub(crate) fn scan_mark(&self) -> (u64, u64) {
+        let Some(changes) = self.families().epoch().checked_sub(1) else { return (0, 0) };
+        let carry = if self.rules().has_long_scan_marks() { CURSOR_CARRY } else { 0 };
+        let mark = ((1 + changes % 127) * (CURSOR_POSITION + 1)) | ((changes / 127) & carry);
+        (!CURSOR_POSITION | carry, mark)
+    }
+
     /// Records that a command is about to read up to this many positions of these sorted hash slots.
     pub(crate) fn record_walk(
         &mut self,
@@ -301,7 +309,9 @@ impl Store {
         let Some(gap) = gap else { return };
         let mut last = None;
         let known = self.walk(database, slots, from).take_while(|(at, _)| *at < gap);
-        let mut known = known.filter(|(at, _)| last.replace(*at) != Some(*at));
+        // Positions that a cursor cannot tell apart count as one.
+        let (mask, _) = self.scan_mark();
+        let mut known = known.filter(|(at, _)| last.replace(at & !mask) != Some(at & !mask));
         let is_enough = keys < u64::MAX && known.nth(keys as usize - 1).is_some();
         drop(known);
         if !is_enough {
