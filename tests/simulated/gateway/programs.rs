@@ -37,6 +37,26 @@ enum Promise {
     SizeIsAtomic,
 }
 
+/// What may happen to a node.
+#[derive(Clone, Copy)]
+enum Fault {
+    PlannedStop,
+    OthersFreeze,
+    Freeze,
+    OneWayCut,
+    WrongClock,
+}
+
+impl Fault {
+    const ALL: [Fault; 5] = [
+        Fault::PlannedStop,
+        Fault::OthersFreeze,
+        Fault::Freeze,
+        Fault::OneWayCut,
+        Fault::WrongClock,
+    ];
+}
+
 /// What the programs of a run share.
 #[derive(Clone)]
 struct Scene {
@@ -251,35 +271,35 @@ async fn in_database(scene: Scene, renames: bool) {
     }
 }
 
-async fn harm(scene: Scene) {
+async fn harm(scene: Scene, faults: &[Fault]) {
     let world = &scene.world;
-    for _ in 0..FAULTS {
+    for _ in (0..FAULTS).take_while(|_| scene.broken.borrow().is_empty()) {
         world.sleep_ms(2000 + world.below(3000)).await;
         let node = NodeId(1 + world.below(3) as u32);
         let others = Vec::from_iter(world.servers().into_iter().filter(|it| *it != node));
-        match world.below(5) {
-            0 => {
+        match faults[world.below(faults.len() as u64) as usize] {
+            Fault::PlannedStop => {
                 Connection::stop_all(world, node);
                 world.sleep_ms(5000).await;
                 world.kill_process(node);
                 world.start(node, false);
             }
-            1 => {
+            Fault::OthersFreeze => {
                 others.iter().for_each(|it| freeze(world, it.0, true));
                 world.sleep_ms(1900 + world.below(1000)).await;
                 others.iter().for_each(|it| freeze(world, it.0, false));
             }
-            2 => {
+            Fault::Freeze => {
                 freeze(world, node.0, true);
                 world.sleep_ms(OUTAGE_MS).await;
                 freeze(world, node.0, false);
             }
-            3 => {
+            Fault::OneWayCut => {
                 world.net.set_cuts(others.iter().map(|to| (node, *to)).collect());
                 world.sleep_ms(4000 + world.below(OUTAGE_MS / 2)).await;
                 world.net.set_cuts([].into());
             }
-            _ => {
+            Fault::WrongClock => {
                 let by_ms = [-24, 24][world.below(2) as usize] * HOUR_MS;
                 world.jump_clock(node, by_ms);
                 world.sleep_ms(5000).await;
@@ -291,7 +311,7 @@ async fn harm(scene: Scene) {
 }
 
 /// Returns the promises that a seed breaks.
-fn play(seed: u64) -> BTreeSet<Promise> {
+fn play(seed: u64, faults: &'static [Fault]) -> BTreeSet<Promise> {
     let layout = if seed % 4 < 2 { Options::servers(3) } else { grown() };
     let options = Options { engine: ENGINES[seed as usize % 2], expects_loss: false, ..layout };
     run(seed, options, async |world| {
@@ -301,7 +321,7 @@ fn play(seed: u64) -> BTreeSet<Promise> {
         scene.any_library().get("SELECT 1; SET name v").await;
         let (own, done) = (|| scene.clone(), Rc::default());
         let mut programs: Vec<Task> = vec![
-            Box::pin(harm(own())),
+            Box::pin(harm(own(), faults)),
             Box::pin(producer(own())),
             Box::pin(keeper(own())),
             Box::pin(in_database(own(), true)),
@@ -321,7 +341,7 @@ fn play(seed: u64) -> BTreeSet<Promise> {
 #[test]
 #[ignore = "long"]
 fn programs_with_default_libraries_see_every_promise_kept() {
-    for_each_seed("programs", 4, |seed| assert_eq!(play(seed), [].into()));
+    for_each_seed("programs", 4, |seed| assert_eq!(play(seed, &Fault::ALL), [].into()));
 }
 
 #[cfg(debug_assertions)]
@@ -330,16 +350,16 @@ fn programs_with_default_libraries_see_every_promise_kept() {
 fn programs_find_the_errors_that_are_planted_on_their_way() {
     use quorate_protocol::planted_bugs::{Bug, plant};
 
-    for (bug, promise) in [
-        (Bug::PipelineRefusedInPart, Promise::WriteCountsOnce),
-        (Bug::ExpiredWriteApplied, Promise::UnknownOutcomeEnds),
-        (Bug::ElementPutBack, Promise::RemovedElementStaysAway),
-        (Bug::OwnClockTrusted, Promise::KeyLivesUntilItsDeadline),
+    for (bug, fault, promise) in [
+        (Bug::PipelineRefusedInPart, &[Fault::OthersFreeze], Promise::WriteCountsOnce),
+        (Bug::ExpiredWriteApplied, &[Fault::OneWayCut], Promise::UnknownOutcomeEnds),
+        (Bug::ElementPutBack, &[Fault::Freeze], Promise::RemovedElementStaysAway),
+        (Bug::OwnClockTrusted, &[Fault::WrongClock], Promise::KeyLivesUntilItsDeadline),
     ] {
         // Each engine, on one group and on several.
         for kind in 0..quorate_test_support::size::sized(1, 4) {
             plant(Some(bug));
-            let is_found = (0..10).any(|round| play(4 * round + kind).contains(&promise));
+            let is_found = (0..10).any(|round| play(4 * round + kind, fault).contains(&promise));
             plant(None);
             assert!(is_found, "{bug:?} was not found with the seeds {kind}, {}, ...", kind + 4);
         }
