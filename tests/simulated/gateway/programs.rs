@@ -139,26 +139,28 @@ fn is_unknown(reply: &str) -> bool {
     reply.starts_with("(error) INDETERMINATE")
 }
 
-/// Counts in pipelines that begin with a read.
+/// Counts in pipelines that begin with a read, in the counter's group or in any.
 async fn counter(scene: Scene, node: u32) {
-    let (mut library, key) = (scene.library(node), format!("count{node}"));
-    let (mut confirmed, mut unknown) = (0, 0);
+    let (key, mut known) = (format!("count{node}"), 0);
     while scene.goes_on(300).await {
-        let increments = vec![format!("INCR {key}"); [1, 3, 200][scene.world.below(3) as usize]];
-        for reply in &library.ask(&format!("GET cfg; {}", pipeline(increments))).await[1..] {
-            confirmed += u64::from(reply.parse::<u64>().is_ok());
-            unknown += u64::from(is_unknown(reply));
-        }
         // A balancer sends it back to its node.
-        library = scene.library(node);
+        let mut library = scene.library(node);
+        let read = [format!("{{{key}}}cfg"), "cfg".into()][scene.world.below(2) as usize].clone();
+        let increments = vec![format!("INCR {key}"); [1, 3, 200][scene.world.below(3) as usize]];
+        let replies = library.ask(&format!("GET {read}; {}", pipeline(increments))).await;
+        let counts = Vec::from_iter(replies[1..].iter().filter_map(|it| it.parse::<u64>().ok()));
+        let unknown = replies[1..].iter().filter(|it| is_unknown(it)).count() as u64;
+        let least = known + counts.len() as u64;
+        known = match counts.last() {
+            Some(last) if unknown == 0 => *last,
+            _ => {
+                scene.world.sleep_ms(1000).await;
+                library.get(&format!("INCRBY {key} 0")).await.parse().unwrap()
+            }
+        };
+        let seen = format!("{key} is {known} after {least} increments and {unknown} unknown ones");
+        scene.check((least..=least + unknown).contains(&known), Promise::WriteCountsOnce, seen);
     }
-    let stored: u64 = library.get(&format!("GET {key}")).await.parse().unwrap();
-    let seen = format!("{key} is {stored} after {confirmed} increments and {unknown} unknown ones");
-    scene.check(
-        (confirmed..=confirmed + unknown).contains(&stored),
-        Promise::WriteCountsOnce,
-        seen,
-    );
 }
 
 /// Writes rising numbers at its node. A second after an unknown outcome, it writes elsewhere, and watches the key.
