@@ -8,7 +8,7 @@
 //!   Envelope   4  class: u8  from: role u8, group u32, node u32  to: the same  message: the rest
 //!   Outdated 5  magic: 4 bytes  version: u16  rmp-serde of `Outdated`, by names
 //!   Commits  6  count: u64
-//!   Clocks   7  wall time: u64  uptime: u64  echo: u64
+//!   Clocks   7  wall time: u64  agreed time or 0: u64  uptime: u64  echo: u64
 //! ```
 //!
 //! The version in the header is the oldest protocol that the sender supports. The newest is a field
@@ -26,7 +26,7 @@
 
 use bytes::{Buf, BufMut, BytesMut, buf::Limit};
 use quorate_protocol::{EncodedName, GroupId, Member, Name, NodeId, Protocol, Role};
-use quorate_runtime::{Class, Envelope};
+use quorate_runtime::{Class, Envelope, ClockReading};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::lineage::History;
@@ -112,7 +112,7 @@ pub struct Outdated {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clocks {
     /// Its Unix time.
-    pub wall_ms: u64,
+    pub reading: ClockReading,
     /// Its uptime.
     pub uptime_ms: u64,
     /// The receiver's uptime was at least this: what it has last sent, and the time since that arrived. 0 if it has sent none.
@@ -235,10 +235,10 @@ pub fn encode_commits(commits: u64, out: &mut Vec<u8>) {
 }
 
 /// Appends a [`Frame::Clocks`].
-pub fn encode_clocks(Clocks { wall_ms, uptime_ms, echo_ms }: Clocks, out: &mut Vec<u8>) {
-    out.put_u32_le(1 + 3 * 8);
+pub fn encode_clocks(Clocks { reading, uptime_ms, echo_ms }: Clocks, out: &mut Vec<u8>) {
+    out.put_u32_le(1 + 4 * 8);
     out.put_u8(CLOCKS);
-    [wall_ms, uptime_ms, echo_ms].into_iter().for_each(|ms| out.put_u64_le(ms));
+    [reading.wall_ms, reading.agreed_ms.unwrap_or(0), uptime_ms, echo_ms].into_iter().for_each(|ms| out.put_u64_le(ms));
 }
 
 /// Appends a [`Frame::Stamp`] of `me`. It is encoded as an envelope for a cluster actor.
@@ -379,11 +379,12 @@ pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
             Ok(Frame::Commits(u64::from_le_bytes(count)))
         }
         Some(&CLOCKS) => {
-            let (&[wall, uptime, echo], []) = body[1..].as_chunks() else {
+            let (&[wall, agreed, uptime, echo], []) = body[1..].as_chunks() else {
                 return Err(FrameError::Truncated);
             };
-            let [wall_ms, uptime_ms, echo_ms] = [wall, uptime, echo].map(u64::from_le_bytes);
-            Ok(Frame::Clocks(Clocks { wall_ms, uptime_ms, echo_ms }))
+            let [wall_ms, agreed_ms, uptime_ms, echo_ms] = [wall, agreed, uptime, echo].map(u64::from_le_bytes);
+            let reading = ClockReading { wall_ms, agreed_ms: (agreed_ms > 0).then_some(agreed_ms) };
+            Ok(Frame::Clocks(Clocks { reading, uptime_ms, echo_ms }))
         }
         Some(&other) => Err(FrameError::UnknownKind(other)),
     }

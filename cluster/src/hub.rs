@@ -269,7 +269,7 @@ impl Hub {
     /// Handles a peer's clocks. The first ones of a connection get a prompt answer, so both nodes know the time when they serve.
     pub(crate) fn on_clocks(&self, peer: NodeId, clocks: Clocks, is_first: bool) {
         if clocks.echo_ms > 0 {
-            self.node.read_clock_of(peer, clocks.wall_ms, clocks.echo_ms);
+            self.node.read_clock_of(peer, clocks.reading, clocks.echo_ms);
         }
         let Some(queue) = self.queue(peer) else { return };
         queue.peer_uptime.set(Some((clocks.uptime_ms, Instant::now())));
@@ -284,8 +284,8 @@ impl Hub {
             uptime_ms.saturating_add(since.elapsed().as_millis() as u64)
         };
         let echo_ms = queue.peer_uptime.get().map_or(0, echo);
-        let (wall_ms, uptime_ms) = self.node.both_clocks_ms();
-        Clocks { wall_ms, uptime_ms, echo_ms }
+        let (reading, uptime_ms) = self.node.clock_reading();
+        Clocks { reading, uptime_ms, echo_ms }
     }
 
     /// Delivers a message to its mailbox. Returns false if it cannot be decoded.

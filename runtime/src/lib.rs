@@ -50,7 +50,7 @@ mod timings;
 mod trace;
 mod wire;
 
-pub use agreed_clock::AgreedTime;
+pub use agreed_clock::{AgreedTime, ClockReading};
 pub use busy_links::BusyLinks;
 pub use busy_nodes::BusyNodes;
 pub use clock::HybridClock;

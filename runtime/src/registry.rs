@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::lock::lock;
 use crate::{
-    agreed_clock::{AgreedClock, AgreedTime},
+    agreed_clock::{AgreedClock, AgreedTime, ClockReading},
     busy_links::BusyLinks,
     busy_nodes::BusyNodes,
     clock::HybridClock,
@@ -205,8 +205,16 @@ impl Node {
         clock.now(wall_ms, uptime_ms)
     }
 
+    /// What this node tells a peer about wall time, and the uptime of that moment.
+    pub fn clock_reading(&self) -> (ClockReading, u64) {
+        let mut clock = lock(&self.0.agreed_clock);
+        let (wall_ms, uptime_ms) = self.both_clocks_ms();
+        let time = clock.now(wall_ms, uptime_ms);
+        (ClockReading { wall_ms, agreed_ms: time.is_confirmed.then_some(time.now_ms) }, uptime_ms)
+    }
+
     /// The wall time and the uptime of one moment. A thread that is descheduled between them would see its clock jump.
-    pub fn both_clocks_ms(&self) -> (u64, u64) {
+    fn both_clocks_ms(&self) -> (u64, u64) {
         loop {
             let (before, wall_ms, after) = (self.uptime(), self.wall_ms(), self.uptime());
             if after - before < Duration::from_millis(1) {
@@ -215,12 +223,12 @@ impl Node {
         }
     }
 
-    /// Notes that a peer's clock has shown `wall_ms` since this node's uptime was `asked_ms`.
-    pub fn read_clock_of(&self, peer: NodeId, wall_ms: u64, asked_ms: u64) {
+    /// Notes that a peer's clock has shown this since this node's uptime was `asked_ms`.
+    pub fn read_clock_of(&self, peer: NodeId, reading: ClockReading, asked_ms: u64) {
         let now_ms = self.uptime().as_millis() as u64;
         // A later one was asked by a former process.
         if asked_ms <= now_ms {
-            lock(&self.0.agreed_clock).read(peer, wall_ms, (asked_ms, now_ms));
+            lock(&self.0.agreed_clock).read(peer, reading, (asked_ms, now_ms));
         }
     }
 

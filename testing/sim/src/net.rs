@@ -160,7 +160,7 @@ impl Net {
                 [envelope.from, envelope.to].map(|name| state.running.get(&name.node.machine()))
                 && from.id() != to.id()
             {
-                to.read_clock_of(from.id(), from.wall_ms(), to.uptime().as_millis() as u64);
+                to.read_clock_of(from.id(), from.clock_reading().0, to.uptime().as_millis() as u64);
             }
             if let Some(inbox) = state.inboxes.get(&envelope.to).cloned() {
                 let server = |name: Name| state.servers.contains(&name.node.machine());

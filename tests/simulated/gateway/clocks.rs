@@ -150,6 +150,25 @@ fn downtime_that_a_wrong_clock_has_hidden_shortens_no_later_lock() {
 }
 
 #[test]
+fn restart_beside_a_running_node_ends_no_key_although_both_clocks_are_wrong() {
+    for by_ms in [-HOUR_MS, HOUR_MS] {
+        with_clocks(Options::servers(3), async |world| {
+            Redis::at(world, 1).run("SET lock 1 EX 100").await;
+            world.jump_clock(NodeId(1), by_ms);
+            world.jump_clock(NodeId(2), -by_ms);
+            world.sleep_ms(STARTED_MS).await;
+            [1, 3].into_iter().for_each(|node| world.kill(NodeId(node)));
+            world.sleep_ms(12_000).await;
+            world.start(NodeId(1), false);
+            for node in [1, 2] {
+                let left = once_started(world, node, "SET k v; TTL lock").await;
+                assert!((80..100).contains(&left[4..].parse::<i64>().unwrap()), "{left}");
+            }
+        });
+    }
+}
+
+#[test]
 fn step_of_all_clocks_moves_the_calendar_and_no_time_to_live() {
     with_clocks(Options::servers(3), async |world| {
         let mut redis = Redis::at(world, 1);
