@@ -89,12 +89,13 @@ ip link set eth0 up
 ip link set port up
 ip route add default dev eth0
 follow operate/packages.md 'podman run -d --name node' >/dev/null
-is_founded() { follow operate/packages.md 'podman logs' >"$work/founded" && grep -q 'is ready' "$work/founded"; }
+is_founded() { podman logs node 2>&1 | grep -q 'is ready'; }
 wait_for 'a cluster' is_founded
-QUORATE_URL=$(sed -n 's/^ *export QUORATE_URL=//p' "$work/founded")
+follow operate/packages.md 'podman exec node cat' >"$work/founded"
+QUORATE_URL=$(head -n 1 "$work/founded")
 export QUORATE_URL
 "$binary" put colour red >/dev/null
-podman run -d --name second --network host -v second:/var/lib/quorate quorate join "$(awk '$2 == "join" { print $3 }' "$work/founded")" >/dev/null
+tail -n 1 "$work/founded" | podman run -i --name second --network host -v second:/var/lib/quorate quorate join >/dev/null 2>&1 &
 has_colour() { [ "$("$binary" get colour --node 10.0.0.1:7002 2>&1)" = red ]; }
 wait_for 'the data in a second container' has_colour
 podman restart node >/dev/null

@@ -146,3 +146,12 @@ stop() {
     unset "node[$i]"
   done
 }
+
+# joining TOKEN ZONE: the manual's line for joining, for `start`. Its input is a file, so that the node is the process that `start` knows.
+joining() {
+  local command
+  command=$(page_command operate/machines.md 'echo quorate://')
+  (umask 077 && echo "$1" >"$work/token")
+  command=${command#*| }
+  echo "${command/--zone b/--zone $2} <$work/token"
+}

@@ -51,7 +51,9 @@ found() {
 # refused TEXT COMMAND: whether a stranger's command fails and says this, and nothing of the data.
 refused() {
   local answer
-  if answer=$(on 5 "$2" 2>&1) || [[ $answer != *"$1"* || $answer == *green* ]]; then
+  # The certificate of the authority is no secret.
+  cp "$work/1/etc/quorate/ca.crt" "$work/public.crt"
+  if answer=$(on 5 "${2/:7001/:7001 --ca $work/public.crt}" 2>&1) || [[ $answer != *"$1"* || $answer == *green* ]]; then
     echo "$2 answers: $answer"
     return 1
   fi
@@ -169,7 +171,7 @@ cat "$work/1/etc/quorate/ca.crt" "$work/5/etc/quorate/certs/ca.crt" >"$work/5/et
   printf '[[nodes]]\nnode = 4\npeer = "10.0.0.5:7201"\nresp = "10.0.0.5:7001"\n'
 } >"$work/5/etc/quorate/node.toml"
 stranger_node 'fatal alert: UnknownCA'
-sed -i '/^\[tls\]/,/^$/d; 1i protected_mode = false' "$work/5/etc/quorate/node.toml"
+sed -i '/^\[tls\]/,/^$/d; s/^protected_mode.*/protected_mode = false/' "$work/5/etc/quorate/node.toml"
 stranger_node 'takes encrypted links only'
 well 'n1 n2 n3' || die 'a stranger has changed the members'
 ok "the nodes' ports refuse a stranger"
@@ -208,7 +210,7 @@ start 3 "$start_command"
 wait_for 'n3 to be taken in' well 'n1 n2 n3.1'
 all_there
 ok 'a node whose disk was lost is a member again'
-backup='quorate backup --out stolen --wait-ms 0 --debug http://10.0.0.3:7101'
+backup='quorate backup --out stolen --wait-ms 0 --debug http://10.0.0.3:7101 --allow-plaintext'
 refused 'answered 401' "$backup" || die 'n3 shows its debug endpoints'
 refused 'answered 401' "QUORATE_TOKEN=guess $backup" || die 'n3 takes any token'
 on 5 "QUORATE_TOKEN=open $backup" >/dev/null

@@ -56,11 +56,11 @@ ok 'three machines have the package'
 at=1
 wait_for 'the first node' follow operate/packages.md 'quorate put'
 follow operate/packages.md 'sudo quorate init' >"$work/joined"
-token=$(awk '$3 == "join" { print $4 }' "$work/joined")
+token=$(awk '$6 == "join" { print $2 }' "$work/joined")
 url=$(sed -n 's/^ *export QUORATE_URL=//p' "$work/joined")
 ok 'the first node has a certificate and a password'
 
-join=$(page_command operate/packages.md 'sudo quorate join')
+join=$(page_command operate/packages.md 'echo quorate://')
 join=${join/quorate:\/\/.../$token}
 at=2
 wait_for 'the second store' inside quorate put colour red

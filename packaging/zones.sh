@@ -24,15 +24,15 @@ addresses() {
   echo "${all%,}"
 }
 
-# launch MACHINE: runs its command, which is the same at every start.
-launch() { start "$1" "-C /var/lib/quorate ${commands[$1]}"; }
+# launch MACHINE: runs its first command, or starts its node again.
+launch() {
+  start "$1" "-C /var/lib/quorate ${commands[$1]}"
+  commands[$1]='quorate start'
+}
 
 join() {
-  local command
   boot "$1"
-  command=$(page_command operate/machines.md 'quorate join')
-  command=${command/quorate:\/\/.../$token}
-  commands[$1]=${command/--zone b/--zone ${zones[$1]}}
+  commands[$1]=$(joining "$token" "${zones[$1]}")
   launch "$1"
   wait_for "node $1 to be a member" grep -q 'is a member now' "$work/$1/log"
 }
@@ -71,8 +71,8 @@ boot "$desk"
 boot 1
 commands[1]="$(page_command operate/machines.md 'quorate init') --certificate-seconds 60"
 launch 1
-token=$(awk '$2 == "join" { print $3 }' "$work/1/log")
-url=$(sed -n 's/^ *export QUORATE_URL=//p' "$work/1/log")
+token=$(on 1 'cat /var/lib/quorate/quorate-node/token')
+url=$(on 1 'cat /var/lib/quorate/quorate-node/url')
 join 2
 join 3
 at_desk 'quorate put colour green' >/dev/null
@@ -80,7 +80,7 @@ at_desk "$(page_command operate/machines.md 'quorate status')" >/dev/null
 at_desk "$(page_command operate/machines.md 'quorate doctor')" | grep 'keeps its majority without any one of a, b, c' >/dev/null ||
   die 'the doctor does not know the zones'
 at_desk "$(page_command operate/machines.md 'quorate backup')" >/dev/null
-[[ $(on "$desk" 'redis-cli -h 10.0.0.2 -p 7001 get colour') == NOAUTH* ]] || die 'a stranger is served'
+[[ $(on "$desk" 'redis-cli -h 10.0.0.2 -p 7001 get colour') == *'encrypted connections only'* ]] || die 'a stranger is served'
 ok 'three machines are protected, with one command each'
 
 expired=$(at_desk 'quorate token create --seconds 1')

@@ -21,6 +21,13 @@ impl Setting {
     pub fn new(location: Location, key: Option<Key>, keep_ms: u64) -> Setting {
         Setting { location, key, keep_ms }
     }
+
+    /// Whether it begins an archive in a bucket without a key. `running` is the place of the store's archive, if it has one.
+    pub fn exposes_data(&self, running: Option<&str>) -> bool {
+        matches!(self.location, Location::S3(_))
+            && self.key.is_none()
+            && running != Some(&self.location.to_string())
+    }
 }
 
 /// How well a store archives itself.

@@ -18,7 +18,7 @@ use serde_json::json;
 use self::source::{Access, When};
 use crate::{
     backup::described,
-    clock,
+    clock, encryption,
     exit::{Done, Failure, Kind, print, warn},
     new_file::NewFile,
     node_url,
@@ -61,6 +61,9 @@ enum Action {
         /// For how many days moments are kept [default: as before, or 7]
         #[arg(long, value_name = "N", value_parser = days)]
         keep_days: Option<u64>,
+        /// Begin an archive in a bucket without a key, although its readers then see all data
+        #[arg(long, conflicts_with = "encryption_key")]
+        no_encryption: bool,
         #[command(flatten)]
         access: Access,
     },
@@ -104,8 +107,8 @@ fn days(text: &str) -> Result<u64, String> {
 /// Runs `quorate archive`.
 pub(crate) fn run(Args { action, node, json }: Args) -> Done {
     match action {
-        Action::Start { place, keep_days, access } => {
-            start(&node, (&place, keep_days, &access), json)
+        Action::Start { place, keep_days, no_encryption, access } => {
+            start(&node, (&place, keep_days, &access), no_encryption, json)
         }
         Action::Stop => stop(&node, json),
         Action::Status { place: Some(place), access } => {
@@ -180,16 +183,30 @@ fn await_now(node: &str, doing: &str, json: bool) -> Result<Status, Failure> {
     Ok(now)
 }
 
-fn start(node: &str, (place, keep_ms, access): (&Path, Option<u64>, &Access), json: bool) -> Done {
+fn start(
+    node: &str,
+    (place, keep_ms, access): (&Path, Option<u64>, &Access),
+    no_encryption: bool,
+    json: bool,
+) -> Done {
     let (location, key, before) = (access.location(place)?, access.key()?, status(node)?);
-    let keep_ms = keep_ms.or(before.place.map(|_| before.keep_ms)).unwrap_or(KEEP_MS);
+    let keep_ms = keep_ms.or(before.place.as_ref().map(|_| before.keep_ms)).unwrap_or(KEEP_MS);
     if matches!(&location, Location::S3(bucket) if bucket.token.is_some()) {
         warn(
             "AWS_SESSION_TOKEN will expire, and the archive then stops. The nodes renew credentials only from \
              AWS_SHARED_CREDENTIALS_FILE or AWS_WEB_IDENTITY_TOKEN_FILE",
         );
     }
+    if key.is_some() || matches!(location, Location::S3(_)) {
+        encryption::check_private(node).map_err(Failure::usage)?;
+    }
     let setting = Setting::new(location, key, keep_ms);
+    if setting.exposes_data(before.place.as_deref()) && !no_encryption {
+        return Err(Failure::usage(
+            "an archive in a bucket needs a key, or its readers see all data. Make one with `openssl rand -hex 32 >archive.key`, \
+             and add --encryption-key archive.key; or add --no-encryption",
+        ));
+    }
     let setting = serde_json::to_vec(&setting)
         .map_err(|_| Failure::usage("the place must be valid UTF-8"))?;
     let (_, warning) = ask(node, &[b"START", &setting])?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args as ClapArgs;
 use quorate_tools::doctor::{INSTALLED, Section, examine, examine_remote, show, to_json};
 
-use crate::exit::{Done, Failure, print};
+use crate::exit::{Done, Failure};
 use crate::{discovery, node_url, output, setup};
 
 /// The exit codes, for --help.
@@ -41,7 +41,10 @@ pub(crate) fn run(args: &Args) -> Done {
         }
     }?;
 
-    let _ = print(args.json, &to_json(&sections), show(&sections, output::colours()).trim_end());
+    let _ = output::say_styled(&match args.json {
+        true => to_json(&sections).to_string(),
+        false => show(&sections, output::colours()).trim_end().into(),
+    });
     match sections.iter().any(Section::is_wrong) {
         true => Err(Failure::refused("something is wrong").silent()),
         false => Ok(()),

@@ -9,7 +9,7 @@ use quorate_client::ErrorCode;
 use quorate_tools::remote::RequestError;
 use serde_json::{Value as Json, json};
 
-use crate::output::say;
+use crate::output::{printable, say};
 
 /// The exit codes, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 done; 1 an error answer, definitely not done; \
@@ -71,7 +71,7 @@ pub(crate) fn print(json: bool, answer: &Json, text: &str) -> Done {
 
 /// Prints a warning to standard error. The work goes on, whether or not it can be printed.
 pub(crate) fn warn(text: &str) {
-    let _ = writeln!(std::io::stderr(), "warning: {text}");
+    let _ = writeln!(std::io::stderr(), "warning: {}", printable(text));
 }
 
 impl Failure {
@@ -130,7 +130,7 @@ impl Failure {
     pub(crate) fn report(&self) -> ExitCode {
         match self.how {
             OutputMode::Text => {
-                let _ = writeln!(std::io::stderr(), "quorate: {self}");
+                let _ = writeln!(std::io::stderr(), "quorate: {}", printable(&self.text));
             }
             OutputMode::Json => {
                 let line = json!({ "error": self.text, "kind": self.kind });

@@ -22,7 +22,7 @@ pub(crate) struct Target {
     /// Client address of a node; any node serves any key
     #[arg(long, value_name = "HOST:PORT")]
     #[arg(default_value = node_url::default_address(), value_parser = node_url::address)]
-    node: String,
+    pub(crate) node: String,
     /// Milliseconds to wait for the answer
     #[arg(long, value_name = "N", default_value_t = 12_000, value_parser = limit)]
     timeout_ms: u64,

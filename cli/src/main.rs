@@ -6,6 +6,7 @@
 
 mod allocator;
 mod archive;
+mod arguments;
 mod backup;
 mod bench;
 mod certs;
@@ -66,6 +67,10 @@ struct Cli {
     /// Connect over TLS and trust this CA, such as the ca.crt of `quorate certs` [env: QUORATE_CA]
     #[arg(long, value_name = "FILE", global = true)]
     ca: Option<PathBuf>,
+    /// The network is private: send passwords to other machines without TLS. With `init`, the cluster accepts such clients
+    /// [env: QUORATE_ALLOW_PLAINTEXT=1]
+    #[arg(long, global = true)]
+    allow_plaintext: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -82,6 +87,9 @@ enum Command {
     /// Add this machine to a cluster
     #[command(after_help = exit::NODE_HELP)]
     Join(setup::join::Args),
+    /// Start this machine's node again; it never founds or joins a cluster
+    #[command(after_help = exit::NODE_HELP)]
+    Start(setup::start::Args),
     /// Create, list and revoke the tokens with which machines join
     Token(setup::token::Args),
     /// Run one node, until Ctrl-C; with --join, add it to a running cluster
@@ -180,11 +188,23 @@ fn in_json(json: bool, done: exit::Done) -> exit::Done {
 }
 
 fn main() -> ExitCode {
-    let parsed = Cli::from_arg_matches(&program().get_matches());
-    let Cli { ca, command } = parsed.unwrap_or_else(|error| error.exit());
+    let parsed = Cli::from_arg_matches(&program().get_matches_from(arguments::whole()));
+    let Cli { ca, allow_plaintext, mut command } = parsed.unwrap_or_else(|error| error.exit());
+    if allow_plaintext {
+        encryption::allow_plaintext();
+    }
+    if let Command::Join(args) = &mut command
+        && let Err(failure) = args.read_url()
+    {
+        return failure.in_json(args.running.json).report();
+    }
     // These commands take their TLS settings from the node configuration.
     let is_own = match &command {
-        Command::Local(_) | Command::Demo(_) | Command::Init(_) | Command::Pod(_) => true,
+        Command::Local(_)
+        | Command::Demo(_)
+        | Command::Init(_)
+        | Command::Start(_)
+        | Command::Pod(_) => true,
         Command::Node(args) => !args.joins(),
         _ => false,
     };
@@ -196,6 +216,7 @@ fn main() -> ExitCode {
         Command::Node(args) => node::run(args),
         Command::Init(args) => in_json(args.running.json, setup::init::run(&args)),
         Command::Join(args) => in_json(args.running.json, setup::join::run(&args)),
+        Command::Start(args) => in_json(args.running.json, setup::start::run(&args)),
         Command::Token(args) => setup::token::run(&args),
         Command::MayStop(args) => in_json(args.json, may_stop::run(&args)),
         Command::Pod(args) => setup::pod::run(&args),

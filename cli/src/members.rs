@@ -6,7 +6,7 @@ use quorate_tools::members::{Group, LIMIT, Member, content, lag, name, parse_and
 use serde_json::{Value as Json, json};
 
 use crate::discovery;
-use crate::exit::{Done, Failure, Kind, print};
+use crate::exit::{Done, Failure, Kind, print, warn};
 use crate::node_url;
 use crate::output;
 use crate::remote::{RequestError, ask};
@@ -61,6 +61,18 @@ enum Action {
         #[arg(long, value_name = "HOST:PORT", requires = "peer")]
         client: Option<String>,
     },
+}
+
+/// Warns unless the removed node soon confirms that it has deleted the CA's key.
+fn warn_of_exposed_key(nodes: &[String]) {
+    let (begun, limit) = (crate::clock::now(), std::time::Duration::from_secs(3));
+    while let Some(text) = nodes.iter().find_map(|it| quorate_tools::doctor::exposed_authority(it))
+    {
+        if begun.elapsed() > limit {
+            return warn(&text);
+        }
+        crate::clock::pause(limit / 30);
+    }
 }
 
 /// Runs `quorate members`.
@@ -144,6 +156,9 @@ pub(crate) fn run(args: Args) -> Done {
                 "{}the members are {members}. {done}",
                 if before { "nothing changed; " } else { "" }
             );
+            if matches!(args.what, Action::Remove { .. }) {
+                warn_of_exposed_key(&others);
+            }
             let _ = print(args.json, &json!({ "members": members, "already_so": before }), &text);
             Ok(())
         }

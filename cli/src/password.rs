@@ -6,13 +6,14 @@ use clap::Args as ClapArgs;
 use quorate_client::Value;
 use serde_json::json;
 
-use crate::exit::Done;
+use crate::encryption;
+use crate::exit::{Done, Failure};
 use crate::kv::{Effect, Target, input};
 
 /// `quorate password`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The new password; `-` reads it from standard input [default: generate and print a random
+    /// The new password; `-` reads it from standard input, where no other user can see it [default: generate and print a random
     /// one]
     password: Option<OsString>,
     #[command(flatten)]
@@ -22,6 +23,7 @@ pub(crate) struct Args {
 /// Runs `quorate password`.
 pub(crate) fn run(args: Args) -> Done {
     let Args { password, target } = args;
+    encryption::check_private(&target.node).map_err(Failure::usage)?;
     let (password, is_ours) = match password {
         Some(given) => {
             let mut given = input(given)?;

@@ -98,7 +98,7 @@ pub(crate) fn run(args: Args) -> Done {
         path.display(),
         thousands(end.keys),
         thousands(bytes),
-        path.display()
+        crate::output::quoted(&path.to_string_lossy())
     ));
     let mut answer = described(&heading, &end);
     answer["groups"] = json!(groups);

@@ -13,7 +13,7 @@ mod link;
 mod mend;
 mod settings;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,7 +23,10 @@ use quorate_client::{ErrorCode, Value, encode};
 use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot, Pair};
 use serde_json::json;
 
-use self::{choice::Choice, link::Link};
+use self::{
+    choice::Choice,
+    link::{InDoubt, Job, Link},
+};
 use crate::archive::{
     source::{Access, When, is_archive, replay},
     time,
@@ -137,6 +140,9 @@ pub(crate) fn run(args: Args) -> Done {
         has_calendar,
         floor: None,
         restored: 0,
+        expired: 0,
+        expiring_hashes: BTreeMap::new(),
+        ahead_ms: 0,
         ahead: VecDeque::new(),
     };
     let there = sender.count()?;
@@ -149,6 +155,7 @@ pub(crate) fn run(args: Args) -> Done {
         );
         return Err(Failure::refused(text));
     }
+    sender.read_clock()?;
     sender.restore_databases(decoder.settings())?;
     sender.floor = Some(sender.set_floor(there > 0)?);
     for library in &heading.libraries {
@@ -169,7 +176,7 @@ pub(crate) fn run(args: Args) -> Done {
             batch.pairs.push(pair);
             if batch.pairs.len() >= PAIRS || batch.bytes >= BYTES {
                 sender.send_ahead(std::mem::take(&mut batch), AHEAD, &mut conflicts)?;
-                progress.at(sender.restored);
+                progress.at(sender.restored + sender.expired);
             }
         }
         if is_last {
@@ -178,6 +185,7 @@ pub(crate) fn run(args: Args) -> Done {
     }
     sender.send_ahead(batch, 0, &mut conflicts)?;
     drop(progress);
+    sender.count_expired_hashes()?;
     sender.restore_indexes(&decoder.settings().users)?;
     // A memory limit could evict keys, and a password could end the restore, so they come last.
     sender.restore_settings(decoder.settings())?;
@@ -197,12 +205,15 @@ pub(crate) fn run(args: Args) -> Done {
 
     let mut answer = described(&heading, &decoder.read());
     answer["file"] = json!(file.display().to_string());
-    answer["restored"] = json!(restored);
+    (answer["restored"], answer["expired"]) = (json!(restored), json!(sender.expired));
     answer["users"] = users.iter().map(|name| shown(name)).collect();
     answer["seconds"] = json!(took.as_secs_f64());
     let (file, keys, groups) = (file.display(), thousands(restored), groups_of(&heading));
     let mut text =
         format!("{file}: {keys} keys of {groups} restored in {:.1} s", took.as_secs_f64());
+    if sender.expired > 0 {
+        text += &format!("; {} more have expired since the backup", thousands(sender.expired));
+    }
     if !users.is_empty() {
         let names = Vec::from_iter(users.iter().map(|name| shown(name).to_string())).join(", ");
         text += &format!(". These users have their former passwords and rights: {names}");
@@ -237,6 +248,12 @@ struct Sender {
     /// All versions start above this. `None` if the store is too old for that.
     floor: Option<u64>,
     restored: u64,
+    /// Keys whose time to live has ended. The store leaves them out.
+    expired: u64,
+    /// An EXISTS for each restored hash whose fields have deadlines.
+    expiring_hashes: BTreeMap<Database, Vec<Job>>,
+    /// How far the store's clock is ahead of this machine's.
+    ahead_ms: i64,
     /// The batches whose replies have not been read, oldest first.
     ahead: VecDeque<Batch>,
 }
@@ -297,6 +314,48 @@ impl Sender {
     fn client(&mut self) -> Result<&mut Client, RequestError> {
         let client = self.client.take().map_or_else(|| Client::connect(&self.node, LIMIT), Ok)?;
         Ok(self.client.insert(client))
+    }
+
+    fn read_clock(&mut self) -> Done {
+        if let Value::Array(time) = self.ask(&[b"TIME"])?
+            && let [Value::Bytes(seconds), Value::Bytes(micros)] = &time[..]
+            && let [Ok(seconds), Ok(micros)] =
+                [seconds, micros].map(|it| String::from_utf8_lossy(it).parse::<i64>())
+        {
+            self.ahead_ms = seconds * 1000 + micros / 1000 - clock::wall_ms() as i64;
+        }
+        Ok(())
+    }
+
+    /// The Unix time at which a key ends.
+    fn end_ms(&self, pair: &Pair) -> Option<u64> {
+        pair.extras.deadline.map(|at| at.shifted(self.taken_ms as i64).ms())
+    }
+
+    /// Counts a pair that the store has accepted.
+    fn on_stored(&mut self, pair: &Pair) {
+        let now_ms = || clock::wall_ms().saturating_add_signed(self.ahead_ms);
+        let has_ended = self.end_ms(pair).is_some_and(|end_ms| end_ms <= now_ms());
+        *(if has_ended { &mut self.expired } else { &mut self.restored }) +=
+            u64::from(ends_key(pair));
+        let part = pair.extras.part.filter(|part| part.is_last && !has_ended);
+        if part.is_some_and(|part| part.has_deadlines(&pair.value)) {
+            let jobs = self.expiring_hashes.entry(pair.extras.database).or_default();
+            jobs.push(vec![vec!["EXISTS".into(), pair.key.clone()]]);
+        }
+    }
+
+    /// A hash ends with its last field, which only the store sees.
+    fn count_expired_hashes(&mut self) -> Done {
+        for (database, jobs) in std::mem::take(&mut self.expiring_hashes) {
+            let mut link = Link::open(self.node.clone(), self.patience)?;
+            for jobs in jobs.chunks(PAIRS) {
+                let replies = link.run(database, jobs, InDoubt::Repeat)?;
+                let gone = replies.iter().filter(|it| **it == Value::Integer(0)).count() as u64;
+                (self.restored, self.expired) = (self.restored - gone, self.expired + gone);
+            }
+        }
+        Ok(())
     }
 
     /// How many keys there are, in all groups.
@@ -391,7 +450,7 @@ impl Sender {
             is_well =
                 answers.is_ok_and(|all| all.iter().all(|one| matches!(one, Value::Integer(_))));
             if is_well && let Some(stored) = self.ahead.pop_front() {
-                self.restored += stored.pairs.iter().filter(|pair| ends_key(pair)).count() as u64;
+                stored.pairs.iter().for_each(|pair| self.on_stored(pair));
             }
         }
         if is_well {
@@ -430,7 +489,7 @@ impl Sender {
                             continue;
                         }
                         match classify(&answer) {
-                            PairResult::Stored => self.restored += u64::from(ends_key(&pair)),
+                            PairResult::Stored => self.on_stored(&pair),
                             PairResult::Conflict => {
                                 conflicts.count += 1;
                                 if conflicts.named.len() < NAMED {
@@ -472,7 +531,7 @@ impl Sender {
     fn encode_pair(&self, pair: &Pair, out: &mut Vec<u8>) {
         let version = restored_version(pair.version.0, self.floor).to_string();
         let deadline = pair.extras.deadline;
-        let end = deadline.map(|at| at.shifted(self.taken_ms as i64).ms().to_string());
+        let end = self.end_ms(pair).map(|ms| ms.to_string());
         let mut command: Vec<&[u8]> = vec![b"VRESTORE", &pair.key, &pair.value, version.as_bytes()];
         if self.has_calendar {
             // A field may have a deadline, so this goes with every pair.

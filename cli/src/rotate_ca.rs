@@ -4,7 +4,7 @@
 //! any other in either step, so the command may end at any time, and goes on when it is run again.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
@@ -117,6 +117,8 @@ pub(crate) fn run(Args { node, now, json }: &Args) -> Done {
         ));
     }
     let KeyPair { certificate, key } = target(&look(node)?)?;
+    // A token on the exposed disk would fetch the new key.
+    crate::setup::token::revoke_all(node)?;
     let both = |files: &AuthorityFiles| match files.key == key {
         true => Ok(files.clone()),
         false => {
@@ -152,9 +154,12 @@ pub(crate) fn run(Args { node, now, json }: &Args) -> Done {
     };
     let fingerprint = Fingerprint::of_pem(certificate.as_bytes()).map_err(Failure::refused)?[0];
     let mut url = NodeUrl::new(node.clone(), Trust::Pinned(fingerprint));
-    url.login = login::current();
+    // Any other output may be a log.
+    let shows_secrets = *json || io::stdout().is_terminal();
+    url.login = login::current()
+        .map(|(user, password)| (user, if shows_secrets { password } else { b"PASSWORD".into() }));
     let mut text = format!(
-        "The CA is replaced, and the former one admits no node. Clients work with either until the next rotation. \
+        "The CA is replaced, and the former one and its tokens admit no node. Clients work with either until the next rotation. \
          Give them the new ca.crt of any node, or this URL:\n\n  {url}\n\n\
          The passwords stay. If a machine that had one has left, change it: `CONFIG SET requirepass NEW`."
     );

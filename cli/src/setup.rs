@@ -7,6 +7,7 @@ pub(crate) mod join;
 pub(crate) mod peers;
 pub(crate) mod pod;
 mod service;
+pub(crate) mod start;
 pub(crate) mod token;
 
 use std::fs::File;

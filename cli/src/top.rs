@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::exit::{Done, Failure};
 use crate::inspect::{self, time};
-use crate::output::{self, say, table};
+use crate::output::{self, say_styled, table};
 use crate::{clock, discovery, http, node_url};
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -82,7 +82,7 @@ pub(crate) fn run(args: Args) -> Done {
         } else {
             text
         };
-        if say(&text).is_err() {
+        if say_styled(&text).is_err() {
             break;
         }
     }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use clap::Args as ClapArgs;
@@ -69,7 +70,10 @@ pub(crate) fn run(args: &Args) -> Done {
     let unwritable = |error| {
         Failure::usage(format!("{name} cannot be written: {error}; name another file with --out"))
     };
-    let create = |path: &PathBuf| pipe::writer(path)?.map_or_else(|| File::create_new(path), Ok);
+    // It has the names of keys.
+    let private =
+        |path: &PathBuf| File::options().write(true).create_new(true).mode(0o600).open(path);
+    let create = |path: &PathBuf| pipe::writer(path)?.map_or_else(|| private(path), Ok);
     let mut file = args.out.as_ref().map(create).transpose().map_err(unwritable)?;
     let (begun, mut first_us, mut events, mut lost) = (clock::now(), None, 0, 0);
     let broken = |why: String| Failure::unreachable(format!("the trace has ended: {why}"));
@@ -85,7 +89,8 @@ pub(crate) fn run(args: &Args) -> Done {
             if number == 0 {
                 let _ = writeln!(
                     io::stderr(),
-                    "recording; Ctrl-C ends it, and `quorate view {name}` shows it"
+                    "recording; Ctrl-C ends it, and `quorate view {}` shows it",
+                    crate::output::quoted(&name.to_string())
                 );
             }
         } else if print(&batch, args.json.then_some(json), &mut first_us).is_err() {

@@ -16,9 +16,9 @@ use crate::{
     frame::{self, Decoder, Frame, HELLO_BYTES_MAX, Hello, Outdated, Welcome},
     handshake::{Identity, Refusal, judge_hello},
     hub::Hub,
-    lineage::Mismatch,
+    lineage::{History, Mismatch},
     link::{Opening, OpeningError, read_opening, tune},
-    stream::{self, Stream},
+    stream::{self, OtherAuthority, Stream},
 };
 
 /// Delay after a failed accept, most likely caused by a lack of file descriptors.
@@ -79,13 +79,18 @@ async fn serve(mut guest: InboundConnection, stream: TcpStream, address: SocketA
     let trust = hub.encryption.as_ref().map(|it| (&it.tls, it.tls.trust_change()));
     let greeted = async {
         let accepted = stream::accept(hub.encryption.as_ref(), stream).await;
+        let is_claim =
+            |error: &std::io::Error| error.get_ref().is_some_and(|it| it.is::<OtherAuthority>());
+        if accepted.as_ref().is_err_and(is_claim) {
+            hub.on_claimed(address.ip());
+        }
         let mut stream = accepted.map_err(|error| Rejection {
             peer: NOBODY,
             text: error.to_string(),
             // An invalid certificate or TLS record is reported as `InvalidData`.
             refusal: error.kind() == ErrorKind::InvalidData,
         })?;
-        let peer = greet(&hub, &mut stream, &mut decoder).await?;
+        let peer = greet(&hub, &mut stream, &mut decoder, address).await?;
         Ok::<_, Rejection>((peer, stream))
     };
     let (peer, mut stream) = match timeout(limit, greeted).await {
@@ -172,7 +177,14 @@ fn judge_stream(hub: &Hub, stream: &Stream, hello: &Hello) -> Result<(), Refusal
 /// Checks that the caller does not run on a copied directory. Returns false if this node must first
 /// dial the caller's address.
 fn judge_copy(hub: &Hub, hello: &Hello) -> Result<bool, Refusal> {
-    let Err(mismatch) = hub.retained.copies.on_called(hello.from, hello.history.as_ref()) else {
+    let copies = &hub.retained.copies;
+    if copies.is_copy() {
+        return Err(Refusal::Unconfirmed { at: hub.me() });
+    }
+    let Err(mismatch) = copies.on_called(hello.from, hello.history.as_ref()) else {
+        if let Some(history) = hello.history.as_ref().filter(|_| !hub.may_expel(hello.from.node)) {
+            copies.on_needed(hello.from, history);
+        }
         return Ok(true);
     };
     if let (Mismatch::Place, Some(queue)) = (mismatch, hub.queue(hello.from.node)) {
@@ -210,7 +222,25 @@ async fn welcome(hub: &Hub, stream: &mut Stream, hello: &Hello) -> Result<Peer, 
     reached.map_err(|refusal| Rejection { peer, text: refusal.to_string(), refusal: true })
 }
 
-async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<Peer, Rejection> {
+/// Tells a copied directory that this node has no objection to its history. That records nothing, and ends the connection.
+async fn answer_copy(hub: &Hub, stream: &mut Stream, peer: NodeId) -> Rejection {
+    if let Some(groups) = hub.retained.copies.groups().await {
+        let (own, mut out) = (own_welcome(hub), Vec::new());
+        let history = own.history.clone().map(|it| History::with_groups(it, groups));
+        frame::encode_welcome(&Welcome { history, ..own }, &mut out);
+        // The copy asks again.
+        let _ = stream.io.write_all(&out).await;
+        let _ = stream.io.shutdown().await;
+    }
+    Rejection { peer, text: Refusal::Unconfirmed { at: peer }.to_string(), refusal: false }
+}
+
+async fn greet(
+    hub: &Hub,
+    stream: &mut Stream,
+    decoder: &mut Decoder,
+    address: SocketAddr,
+) -> Result<Peer, Rejection> {
     let identity = &hub.identity;
     let at = identity.me.node;
     let mut out = Vec::new();
@@ -221,10 +251,22 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
                 Ok(()) => hub.pinned(|pins| judge_hello(identity, known, pins, &hello)).await,
                 refused => refused,
             };
-            match judged.and_then(|()| judge_copy(hub, &hello)) {
-                Ok(_) => return welcome(hub, stream, &hello).await,
-                Err(refusal) => (hello.from.node, refusal),
+            let from = hello.from.node;
+            let refusal = match (judged, hello.history.as_ref().filter(|it| it.is_copy())) {
+                (Ok(()), Some(copy)) => match hub.retained.copies.check_past(hello.from, copy) {
+                    Ok(()) => return Err(answer_copy(hub, stream, from).await),
+                    Err(mismatch) => Refusal::Copy { at, from, mismatch },
+                },
+                (Ok(()), None) => match judge_copy(hub, &hello) {
+                    Ok(_) => return welcome(hub, stream, &hello).await,
+                    Err(refusal) => refusal,
+                },
+                (Err(refusal), _) => refusal,
+            };
+            if let Refusal::Cluster { .. } = refusal {
+                hub.on_claimed(address.ip());
             }
+            (from, refusal)
         }
         Ok(Opening::Welcome(_) | Opening::Refuse(_) | Opening::Outdated(_))
         | Err(OpeningError::NoOpening) => {

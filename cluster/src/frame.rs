@@ -26,7 +26,7 @@
 
 use bytes::{Buf, BufMut, BytesMut, buf::Limit};
 use quorate_protocol::{EncodedName, GroupId, Member, Name, NodeId, Protocol, Role};
-use quorate_runtime::{Class, Envelope, ClockReading};
+use quorate_runtime::{Class, ClockReading, Envelope};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::lineage::History;
@@ -238,7 +238,9 @@ pub fn encode_commits(commits: u64, out: &mut Vec<u8>) {
 pub fn encode_clocks(Clocks { reading, uptime_ms, echo_ms }: Clocks, out: &mut Vec<u8>) {
     out.put_u32_le(1 + 4 * 8);
     out.put_u8(CLOCKS);
-    [reading.wall_ms, reading.agreed_ms.unwrap_or(0), uptime_ms, echo_ms].into_iter().for_each(|ms| out.put_u64_le(ms));
+    [reading.wall_ms, reading.agreed_ms.unwrap_or(0), uptime_ms, echo_ms]
+        .into_iter()
+        .for_each(|ms| out.put_u64_le(ms));
 }
 
 /// Appends a [`Frame::Stamp`] of `me`. It is encoded as an envelope for a cluster actor.
@@ -382,7 +384,8 @@ pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
             let (&[wall, agreed, uptime, echo], []) = body[1..].as_chunks() else {
                 return Err(FrameError::Truncated);
             };
-            let [wall_ms, agreed_ms, uptime_ms, echo_ms] = [wall, agreed, uptime, echo].map(u64::from_le_bytes);
+            let [wall_ms, agreed_ms, uptime_ms, echo_ms] =
+                [wall, agreed, uptime, echo].map(u64::from_le_bytes);
             let reading = ClockReading { wall_ms, agreed_ms: (agreed_ms > 0).then_some(agreed_ms) };
             Ok(Frame::Clocks(Clocks { reading, uptime_ms, echo_ms }))
         }

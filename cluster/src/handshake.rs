@@ -102,6 +102,11 @@ pub enum Refusal {
         /// The evidence that the directory is a copy.
         mismatch: Mismatch,
     },
+    /// The refusing node's directory was copied, and waits for its peers.
+    Unconfirmed {
+        /// That node.
+        at: NodeId,
+    },
     /// Encryption is required, but the connection is plaintext.
     NotEncrypted {
         /// The refusing node.
@@ -171,6 +176,11 @@ impl fmt::Display for Refusal {
                 "{}. Put its newest directory back, or start the other nodes: a majority readmits {from} like a \
                  node with a lost disk. If no majority is left, see `quorate recover --help`",
                 outdated(*at, *from),
+            ),
+            Refusal::Unconfirmed { at } => write!(
+                f,
+                "the directory of {at} was copied or moved, so it votes only once the other nodes confirm that it is not outdated. \
+                 Start them all. If one is lost for good, see docs/operate/copies.md",
             ),
             Refusal::NotEncrypted { at, from } => write!(
                 f,

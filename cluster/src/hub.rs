@@ -21,7 +21,7 @@ use tokio::{
 use crate::{
     bounds::Bounds,
     complaints::Complaints,
-    copies::{Copies, REPORT_INTERVAL},
+    copies::{Copies, Halt, REPORT_INTERVAL},
     counters::{Counters, DropReason, NOBODY},
     delay::DelayLine,
     faults::{Faults, Verdict},
@@ -341,9 +341,32 @@ impl Hub {
         lineage::may_expel(linked.count(), members.count() + 1)
     }
 
+    /// Ends the wait of a copied directory, if its peers have confirmed it.
+    pub(crate) async fn confirm_copy(&self) {
+        let members = |peers: &BTreeMap<NodeId, Peer>| {
+            BTreeSet::from_iter(peers.values().filter(|peer| !peer.removed).map(|peer| peer.node))
+        };
+        let peers = members(&self.retained.peers.borrow());
+        self.retained.copies.confirm(self.name, &peers).await;
+        if !self.retained.copies.is_copy() {
+            self.queues.borrow().values().for_each(|queue| queue.kick.notify_one());
+        }
+    }
+
+    /// Handles a call from a node of another cluster, which expects its own member at this address.
+    pub(crate) fn on_claimed(&self, by: std::net::IpAddr) {
+        if self.retained.peers.borrow().is_empty() {
+            self.retained.copies.halt(self.name, Halt::Claimed(by));
+        }
+    }
+
     /// Periodically reports new commits on idle links and saves the peers' commit counts.
     pub(crate) async fn report_commits(self: Rc<Self>) {
         loop {
+            // A node without peers gets no answer.
+            if self.retained.copies.is_copy() {
+                self.confirm_copy().await;
+            }
             tokio::time::sleep(REPORT_INTERVAL).await;
             self.queues.borrow().values().for_each(|queue| queue.want_clock_reading());
             self.retained.copies.save();

@@ -62,7 +62,7 @@ pub use bounds::{
     Bounds, HANDSHAKE_TIMEOUT, LINK_BYTES_MAX, LINK_ENVELOPES_MAX, STRANGERS_MAX,
     UNLINKED_BYTES_MAX, UNLINKED_ENVELOPES_MAX,
 };
-pub use copies::CopyCheck;
+pub use copies::{AskGroups, CopyCheck, Halt};
 pub use counters::{Counters, DropReason, PeerCounters, PeerView};
 pub use faults::{Faults, FaultsError, LinkFaults, Loss, Switches, Verdict};
 pub use inboxes::Inboxes;

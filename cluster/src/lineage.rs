@@ -11,6 +11,10 @@
 //!   history does not include that point has lost votes: it is an older copy, or it has run in
 //!   another cluster.
 //!
+//! A peer that was down has no such record. So a directory that knows that it was copied first asks its peers, and waits for those
+//! that can vouch for it. A copy of a whole disk does not know. If it forms a majority with such a peer, that peer halts when it
+//! learns of it.
+//!
 //! # Invariants
 //! LINEAGE-1. A node accepts messages only from the process that last answered at a member's address. Held by
 //!     `directory_copy_running_at_another_address_is_rejected`.
@@ -21,11 +25,15 @@
 //!     refused. Held by `only-copies-are-refused`.
 //! LINEAGE-4. Only a node connected to a majority tells another node to give up its directory. A stray copy therefore
 //!     cannot expel members of the original cluster. Held by `expelling_a_member_needs_a_majority`.
+//! LINEAGE-5. A directory that knows that it was copied exchanges no messages until its groups have gone on without it, or all
+//!     members have accepted its history. Held by `copy_waits_for_its_groups_or_for_all_members`.
+//! LINEAGE-6. A node that has needed an older copy for its majority exchanges no messages with a node that knows better. Held by
+//!     `node_that_has_voted_with_an_older_copy_learns_that_from_a_witness`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{
-    Member, NodeId,
+    GroupId, Member, NodeId,
     planted_bugs::{Bug, is_planted},
 };
 use serde::{Deserialize, Serialize};
@@ -34,6 +42,12 @@ use serde::{Deserialize, Serialize};
 pub const LINEAGE_FORMAT: u32 = 1;
 /// Maximum number of recent runs that a directory lists.
 const RUNS_MAX: usize = 32;
+/// The most peers and groups that a handshake has room for.
+const SEEN_MAX: usize = 16;
+const GROUPS_MAX: usize = 128;
+
+/// Groups of three or more voters, each with whether a replica has caught up with a leader.
+pub type Groups = Vec<(GroupId, bool)>;
 
 /// A point in the history of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,9 +66,30 @@ pub struct History {
     process: u64,
     /// The start points of the directory's recent runs, oldest first.
     starts: Vec<Point>,
+    /// The last point that each peer has reported to this directory.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    seen: Vec<(Member, Point)>,
+    /// Whether the directory was copied, and waits for its peers. Its Hello is only a question.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_copy: bool,
+    /// In the answer to that question: the node's groups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    groups: Groups,
 }
 
 impl History {
+    /// Whether the directory waits for its peers (LINEAGE-5).
+    pub fn is_copy(&self) -> bool {
+        self.is_copy
+    }
+
+    /// Makes it the answer to a copy.
+    pub fn with_groups(self, mut groups: Groups) -> History {
+        groups.sort_by_key(|(_, is_led)| *is_led);
+        groups.truncate(GROUPS_MAX);
+        History { groups, ..self }
+    }
+
     fn passes_through(&self, point: Point) -> bool {
         let Some(first) = self.starts.first() else { return false };
         let is_its_run = |start: &Point| (start.run, start.process) == (point.run, point.process);
@@ -96,6 +131,10 @@ pub struct Lineage {
     /// The process that last answered at each node's address, and whether it has connected back
     /// since.
     reached: BTreeMap<NodeId, (u64, bool)>,
+    /// While this directory waits as a copy: the last answer of each peer that has not objected.
+    answers: BTreeMap<NodeId, History>,
+    /// The histories of the peers without which this process has had no majority.
+    needed: BTreeMap<Member, History>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -111,21 +150,77 @@ impl Lineage {
     pub fn opened_by(mut self, process: u64) -> Lineage {
         self.history.process = process;
         self.reached.clear();
+        self.needed.clear();
         self
     }
 
     /// Starts a new run at the given commit count. Save the result before using it (LINEAGE-3).
     pub fn with_run(mut self, commits: u64) -> Lineage {
-        let History { process, starts } = &mut self.history;
+        let History { process, starts, .. } = &mut self.history;
         let run = starts.last().map_or(1, |last| last.run.saturating_add(1));
         starts.push(Point { run, process: *process, commits });
         starts.drain(..starts.len().saturating_sub(RUNS_MAX));
         self
     }
 
+    /// Makes the directory wait for its peers (LINEAGE-5).
+    pub fn copied(mut self) -> Lineage {
+        self.history.is_copy = true;
+        self
+    }
+
+    /// Whether the directory still waits.
+    pub fn is_copy(&self) -> bool {
+        self.history.is_copy
+    }
+
     /// Returns the history that this process sends in handshakes.
-    pub fn history(&self) -> &History {
-        &self.history
+    pub fn history(&self) -> History {
+        let seen = self.peers.iter().map(|(member, point)| (*member, *point));
+        History { seen: seen.take(SEEN_MAX).collect(), ..self.history.clone() }
+    }
+
+    /// Records that a peer accepts this copy's history, or with `None` that it does not.
+    pub fn on_answered(&mut self, peer: NodeId, answer: Option<History>) {
+        match answer {
+            Some(answer) => self.answers.insert(peer, answer),
+            None => self.answers.remove(&peer),
+        };
+    }
+
+    /// Ends the wait if the answers suffice, and returns whether they do. `own` are the directory's groups.
+    ///
+    /// A peer's record may lack the last second before a crash. A group that has gone on has every write all the same.
+    pub fn confirm(&mut self, own: &[GroupId], peers: &BTreeSet<NodeId>) -> bool {
+        let mut groups = self.answers.values().flat_map(|answer| &answer.groups);
+        let led = BTreeSet::from_iter(groups.clone().filter(|it| it.1).map(|it| it.0));
+        let have_gone_on = !own.is_empty() && own.iter().all(|group| led.contains(group));
+        let have_all_answered = peers.iter().all(|peer| self.answers.contains_key(peer));
+        // Beside other copies, a group may be unable to go on.
+        let is_alone = !self.answers.values().any(History::is_copy);
+        let may_go_on = is_alone && groups.any(|(group, _)| !led.contains(group));
+        self.history.is_copy &= !(have_gone_on || have_all_answered && !may_go_on);
+        !self.history.is_copy
+    }
+
+    /// Records that an accepted peer is needed for a majority.
+    pub fn on_needed(&mut self, member: Member, history: &History) {
+        self.needed.insert(member, History { seen: vec![], ..history.clone() });
+    }
+
+    /// Returns a needed peer that lacks what it has reported to the `witness` (LINEAGE-6). A witness counts only if it is not outdated itself.
+    pub fn outdated_by(&self, me: Member, (witness, told): (Member, &History)) -> Option<NodeId> {
+        let of_me = told.seen.iter().find(|(member, _)| *member == me);
+        let is_outdated = of_me.is_some_and(|(_, point)| !self.history.passes_through(*point));
+        let lacks = |(member, point): &&(Member, Point)| {
+            // The peer may have started again since this process heard of it, unless both lack the same time.
+            let has_run = |it: &History| it.starts.last().is_some_and(|last| point.run <= last.run);
+            self.needed
+                .get(member)
+                .is_some_and(|it| (is_outdated || has_run(it)) && !it.passes_through(*point))
+        };
+        let found = told.seen.iter().find(lacks).map(|(member, _)| member.node);
+        found.filter(|_| self.check_past(witness, told).is_ok())
     }
 
     /// Records the process that answered at a member's address. A node that detects no copies sends no history.
@@ -180,7 +275,11 @@ impl Lineage {
         self.reached.get(&node).is_some_and(|(_, has_called)| !has_called)
     }
 
-    fn check_past(&self, member: Member, history: &History) -> Result<(), Mismatch> {
+    /// Checks a directory's history against the record of it.
+    ///
+    /// # Errors
+    /// [`Mismatch::Past`].
+    pub fn check_past(&self, member: Member, history: &History) -> Result<(), Mismatch> {
         let is_whole = self.peers.get(&member).is_none_or(|point| history.passes_through(*point));
         if is_whole || is_planted(Bug::OlderCopyHeard) { Ok(()) } else { Err(Mismatch::Past) }
     }
@@ -208,8 +307,9 @@ impl Lineage {
         }
         let File { starts, peers, .. } =
             rmp_serde::from_slice(bytes).map_err(LineageError::Unreadable)?;
-        let (history, peers) = (History { process: 0, starts }, peers.into_iter().collect());
-        Ok(Lineage { history, peers, reached: BTreeMap::new() })
+        let (history, peers) =
+            (History { starts, ..History::default() }, peers.into_iter().collect());
+        Ok(Lineage { history, peers, ..Lineage::default() })
     }
 }
 

@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use crate::{
+    copies::Halt,
     frame::{self, Decoder, Frame, FrameError, HELLO_BYTES_MAX, Hello, Outdated, Welcome},
     handshake::{Refusal, judge_welcome, outdated},
     hub::Hub,
@@ -79,6 +80,8 @@ enum DialError {
     /// This node refused the peer.
     #[display("refused here: {_0}")]
     Refusal(Refusal),
+    /// This node has only asked the peer about its directory.
+    Asked(Refusal),
 }
 
 /// Maintains the link to a peer: reconnects as needed and writes the queued envelopes.
@@ -170,7 +173,8 @@ async fn dial(
     let (cluster_id, from) = (identity.cluster_id.clone(), identity.me);
     let mut out = Vec::new();
     let (founder, to, protocol) = (identity.founder, queue.peer, identity.protocol);
-    let history = hub.retained.copies.history();
+    let copies = &hub.retained.copies;
+    let (history, is_question) = (copies.history(), copies.is_copy());
     frame::encode_hello(&Hello { cluster_id, from, founder, to, protocol, history }, &mut out);
     stream.io.write_all(&out).await?;
     stream.io.flush().await?;
@@ -192,10 +196,28 @@ async fn dial(
     let judge = |pins: &mut _| judge_welcome(identity, queue.peer, pins, &welcome);
     hub.pinned(judge).await.map_err(DialError::Refusal)?;
     if verdict == Some(true) {
-        hub.retained.copies.on_expelled(hub.name, outdated(to, from.node));
+        copies.on_expelled(hub.name, outdated(to, from.node));
     }
-    let copy = |mismatch| DialError::Refusal(Refusal::Copy { at: from.node, from: to, mismatch });
-    hub.retained.copies.on_reached(welcome.from, welcome.history.as_ref()).map_err(copy)?;
+    if is_question {
+        copies.on_answered(
+            to,
+            verdict.is_none().then(|| welcome.history.clone().unwrap_or_default()),
+        );
+        if verdict.is_none() {
+            hub.confirm_copy().await;
+            return Err(DialError::Asked(Refusal::Unconfirmed { at: from.node }));
+        }
+    } else {
+        let witness = welcome.history.as_ref().map(|history| (welcome.from, history));
+        if let Some(outdated) = witness.and_then(|witness| copies.outdated_by(from, witness)) {
+            copies.halt(hub.name, Halt::Forked { witness: to, outdated });
+            let mismatch = Mismatch::Past;
+            return Err(DialError::Refusal(Refusal::Copy { at: to, from: outdated, mismatch }));
+        }
+        let copy =
+            |mismatch| DialError::Refusal(Refusal::Copy { at: from.node, from: to, mismatch });
+        copies.on_reached(welcome.from, welcome.history.as_ref()).map_err(copy)?;
+    }
     if verdict.is_some() {
         let refusal = Refusal::Copy { at: to, from: from.node, mismatch: Mismatch::Past };
         return Err(DialError::Refused(refusal.to_string()));

@@ -3,14 +3,14 @@
 use std::{io, net::SocketAddr, time::Duration};
 
 use quorate_protocol::NodeId;
-use quorate_tls::{Encryption, server_name};
-use rustls::pki_types::CertificateDer;
+use quorate_tls::{Encryption, is_name_of_node, server_name};
+use rustls::{pki_types::CertificateDer, server::Acceptor};
 use tokio::{
     io::{AsyncRead, AsyncWrite, BufReader},
     net::TcpStream,
     time::sleep,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use crate::link::tune;
 
@@ -24,6 +24,11 @@ const TLS: [u8; 2] = [0x16, 0x03];
 
 /// Poll interval for a connection's third byte, which usually arrives with the first.
 const BYTE_PAUSE: Duration = Duration::from_millis(1);
+
+/// A caller has asked for a node by its name, and has refused this node's certificate.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct OtherAuthority(io::Error);
 
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Unpin {}
 
@@ -66,7 +71,19 @@ pub(crate) async fn accept(
         return Ok(Stream::plain(stream));
     }
     let stream = BufReader::with_capacity(READ_BYTES, stream);
-    let handshake = TlsAcceptor::from(encryption.tls.for_nodes()).accept(stream);
+    let config = encryption.tls.for_nodes();
+    let handshake = async move {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let is_node = start.client_hello().server_name().is_some_and(is_name_of_node);
+        start.into_stream(config).await.map_err(|error| {
+            match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                Some(rustls::Error::AlertReceived(_)) if is_node => {
+                    io::Error::new(error.kind(), OtherAuthority(error))
+                }
+                _ => error,
+            }
+        })
+    };
     let stream = encryption.handshakes.run(handshake).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     Ok(Stream { io: Box::new(stream), chain })

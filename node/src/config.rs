@@ -112,11 +112,28 @@ impl FromStr for LogFormat {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {
-    /// Accept unencrypted connections too.
+    /// Accept unencrypted connections too. The doctor fails if clients on other machines may use them.
     #[default]
     Prefer,
     /// Refuse unencrypted connections.
     Require,
+    /// For clients: refuse those of other machines.
+    Remote,
+    /// For clients: accept them, because the network is private.
+    Optional,
+    /// For clients: as `Remote`, or as `Prefer` in a cluster that was formed without TLS or by an earlier version.
+    #[serde(skip)]
+    Unset,
+}
+
+impl TlsMode {
+    fn unset() -> TlsMode {
+        TlsMode::Unset
+    }
+
+    fn is_unset(&self) -> bool {
+        *self == TlsMode::Unset
+    }
 }
 
 /// TLS settings. The files are reloaded when they change.
@@ -132,8 +149,8 @@ pub struct TlsConfig {
     /// The node's private key (PEM). Empty if the certificate is.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub key: PathBuf,
-    /// The mode for client connections: "prefer" or "require".
-    #[serde(default)]
+    /// The mode for client connections.
+    #[serde(default = "TlsMode::unset", skip_serializing_if = "TlsMode::is_unset")]
     pub clients: TlsMode,
     /// The mode for links between nodes: "prefer" or "require".
     #[serde(default)]
@@ -442,6 +459,13 @@ impl NodeConfig {
         self.zone.as_deref().map_or(Ok(()), NodeConfig::check_zone)?;
         if self.memory_bytes == Some(0) {
             return invalid("`memory_bytes` = 0; remove it, or write the node's memory".into());
+        }
+        if self
+            .tls
+            .as_ref()
+            .is_some_and(|tls| !matches!(tls.nodes, TlsMode::Prefer | TlsMode::Require))
+        {
+            return invalid("`nodes` of [tls] must be \"prefer\" or \"require\"".into());
         }
         self.check_certificate()?;
         self.sharding.as_ref().map_or(Ok(()), |sharding| sharding.check(&numbers))

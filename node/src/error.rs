@@ -162,6 +162,9 @@ pub(crate) enum NodeError {
     )]
     NotSetAside { damage: String, error: DiskError },
 
+    #[error("the node has halted: {0}")]
+    Halted(String),
+
     // Invalid settings.
     #[error("cannot set up encryption ([tls]): {0}")]
     Encryption(Box<NodeError>),

@@ -2,7 +2,9 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use quorate_persistence::{DataDir, Disk, Expected, FileError, Identity, LayoutError, RealDisk};
+use quorate_persistence::{
+    DataDir, Disk, Expected, FileError, Identity, LayoutError, RealDisk, place,
+};
 use quorate_protocol::NodeId;
 
 use crate::{
@@ -72,5 +74,7 @@ pub fn fork_directory(config: &NodeConfig) -> Result<String, ForkError> {
     let addresses = members.lives.into_values().filter_map(|generation| generation.address);
     let foreign = addresses.map(|address| address.peer).collect();
     dir.fork(disk.as_ref(), config.cluster(), foreign)?;
+    // The operator knows that this is a copy.
+    place::forget(path);
     Ok(name)
 }

@@ -183,8 +183,13 @@ async fn serve(
     let removed = wait_for_end(signals, stop, removals).await;
     if removed.is_some() {
         node.record_removal().await;
+        authority::delete_secrets(&file);
+        if authority::removal(&file).is_some() {
+            node.confirm_deletion().await;
+        }
     }
     node.stop().await;
+    // The archiver may have saved its credentials again.
     removed.iter().for_each(|_| authority::delete_secrets(&file));
     removed.map_or(Ok(()), |why| Err(ExitReason::Removed(why)))
 }

@@ -53,6 +53,7 @@ use crate::{
         settings::{first_groups, first_stage, group_config},
         watchdog,
     },
+    host::authority::has_key_on_its_disk,
     host::{
         busy_poll,
         consensus::ConsensusThread,
@@ -62,6 +63,7 @@ use crate::{
         threads::{Host, OwnedThread, giving_way, wall_ms, wall_us},
         usage::{host_usage, site, usage},
     },
+    members::ca_holders::CaHolders,
     members::{
         peer_directory::PeerDirectory,
         reachable::{self, Reachable},
@@ -86,6 +88,8 @@ const GOODBYE: Duration = Duration::from_millis(50);
 const DRAIN_MARGIN: Duration = Duration::from_millis(700);
 /// How long a removed node waits for its members file to be saved.
 const LAST_SAVE: Duration = Duration::from_secs(10);
+/// How long it then waits for the store, which may not reach it.
+const LAST_WRITE: Duration = Duration::from_secs(3);
 /// The interval at which a node checks whether it has recovered, or has closed all connections.
 const LOOK: Duration = Duration::from_millis(2);
 
@@ -333,6 +337,18 @@ impl<'a> Groups<'a> {
         }
     }
 
+    /// `None` unless the nodes have the CA's key on their disks.
+    fn ca_holders(&self) -> Option<CaHolders> {
+        let Wiring { name, resources, clerk, members, .. } = &self.wiring;
+        has_key_on_its_disk(&resources.config).then_some(CaHolders {
+            me: *name,
+            tls: resources.encryptions.as_ref()?.clients.tls.clone(),
+            clerk: clerk.clone(),
+            replicas: self.replicas.clone(),
+            members: members.clone(),
+        })
+    }
+
     fn start_gateway(
         &self,
         (actor, http, latest_users): (PendingGateway, HttpSink, Publisher<LatestUsers>),
@@ -353,8 +369,12 @@ impl<'a> Groups<'a> {
             archive: wiring.archiver.clone(),
             reachable: reachable.clone(),
             members: members.clone(),
+            ca_holders: self.ca_holders(),
             join_turn: Rc::new(Semaphore::new(1)),
         };
+        if let Some(holders) = self.ca_holders() {
+            actix_rt::spawn(holders.follow());
+        }
         let (admin_calls, calls) = admin::calls();
         actix_rt::spawn(admin.serve(calls));
         let sentinel = ports.sentinel.as_ref().map(duplicate).transpose()?;
@@ -407,6 +427,7 @@ impl<'a> Frontend<'a> {
             inboxes,
             peers,
             peer_events,
+            status::ask_groups(replicas.clone(), wiring.name),
         )?;
         // The members may have changed while there were no links.
         members.tell(wiring.name);
@@ -522,6 +543,13 @@ impl LiveNode<'_> {
         let Wiring { name, members, .. } = &self.groups.wiring;
         // If the save fails, the other nodes report the removal again.
         let _ = timeout(LAST_SAVE, ask(|reply| members.save(*name, reply))).await;
+    }
+
+    /// Tells the store that this node no longer has the CA's key. Otherwise the doctor asks for another CA.
+    pub(crate) async fn confirm_deletion(&self) {
+        if let Some(holders) = self.groups.ca_holders() {
+            let _ = timeout(LAST_WRITE, holders.leave()).await;
+        }
     }
 
     /// Hands over the leaders, serves the clients' last commands, and then stops the actors.

@@ -23,7 +23,8 @@ fn directory(records: &[bytes::Bytes]) -> SimDisk {
     let ours = Expected { cluster_id: "blue".into(), node: 2, incarnation: 9, initial: true };
     drop(DataDir::open(&disk, Path::new(DIR), &ours).unwrap());
     disk.create_dir_all(Path::new(JOURNAL)).unwrap();
-    let options = JournalOptions { segment_bytes: 4096, zero_fill: false, seed: 9 };
+    let options =
+        JournalOptions { segment_bytes: 4096, zero_fill: false, may_align: false, seed: 9 };
     let (mut journal, _) = Journal::open(disk, Path::new(JOURNAL), options).unwrap();
     for record in records {
         journal.append(record, 0).unwrap();

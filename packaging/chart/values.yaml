@@ -13,6 +13,9 @@ imagePullSecrets: []
 # "paxos" or "raft". It counts only when the cluster is founded.
 engine: paxos
 
+# Whether clients may connect without TLS. Set it only on a private network.
+allowPlaintext: false
+
 # Keys of node.toml for all nodes, as TOML. A change restarts the pods one at a time.
 settings: ""
 
@@ -33,6 +36,8 @@ archive:
   existingSecret: ""
   # Whether to encrypt the archive with `encryption-key` of that Secret.
   encrypted: false
+  # Without that, set this: whoever can read the bucket then sees all data.
+  noEncryption: false
 
 # Whether a pod reads its zone from its machine's label topology.kubernetes.io/zone. That needs a ClusterRole.
 zones: true

@@ -31,8 +31,14 @@ fn main() -> Result<(), JournalError> {
     for (record_bytes, rounds) in [(4096, 5000), (65536, 1500), (1 << 20, 200)] {
         for zero_fill in [true, false] {
             let dir = scratch.path().join(format!("{record_bytes}-{zero_fill}"));
-            let options = JournalOptions { segment_bytes: SEGMENT_BYTES, zero_fill, seed: 1 };
+            let options = JournalOptions {
+                segment_bytes: SEGMENT_BYTES,
+                zero_fill,
+                may_align: true,
+                seed: 1,
+            };
             let (mut journal, _) = Journal::open(Arc::new(RealDisk), &dir, options)?;
+            journal.align();
             let record = vec![0xa5; record_bytes];
             let mut commit = |slot| {
                 journal.append(&record, slot).and_then(|()| journal.commit(b"hard")).map(drop)
@@ -48,7 +54,8 @@ fn main() -> Result<(), JournalError> {
     }
     for mib in [1, 4, 16, 64] {
         let dir = scratch.path().join(format!("segments-{mib}"));
-        let options = JournalOptions { segment_bytes: mib << 20, zero_fill: true, seed: 1 };
+        let options =
+            JournalOptions { segment_bytes: mib << 20, zero_fill: true, may_align: true, seed: 1 };
         let (mut journal, _) = Journal::open(Arc::new(RealDisk), &dir, options)?;
         let mut begin = |slot| {
             journal.roll();

@@ -1,7 +1,7 @@
 //! The journal actor, which implements group commit.
 //!
-//! A single group with pending records commits to its own journal. If several groups have pending
-//! records, they commit to the shared journal with one write and one sync for all.
+//! If several groups have pending records, they commit to the shared journal with one write and one sync for all. So does a
+//! single group whose records would fill little of a physical sector. Otherwise a group commits to its own journal.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
 
@@ -16,6 +16,7 @@ use crate::{
     disk::Disk,
     extent::{self, Extent, Owner},
     journal::{JournalError, JournalOptions},
+    layout::DataDir,
     messages::{JournalEvent, JournalMessage, Room},
     shared::{SharedJournal, Tail},
     subscribers::JournalSubscribers,
@@ -204,7 +205,10 @@ impl JournalActor {
                 reply.send(ctx.name(), ());
             }
             JournalMessage::Share => self.subscribers.allow_sharing(),
-            JournalMessage::Reuse => self.subscribers.allow_reuse(),
+            JournalMessage::Align => {
+                self.subscribers.align();
+                self.journals().for_each(TrackedJournal::align);
+            }
             JournalMessage::Watch { group, reply } => self.subscribers.watch(group, reply),
             JournalMessage::Look { reply } => {
                 // A failed query must not block commits, which detect a full disk themselves.
@@ -261,6 +265,13 @@ impl JournalActor {
         let shared = match &mut self.shared {
             Some(shared) => shared,
             unopened => {
+                let dir_of = |owner| match owner {
+                    Owner::Group(group) => (self.dir)(group),
+                    Owner::Shared => DataDir::shared_journal_in(home),
+                };
+                if options.may_align && !extent::allows_rollback(disk.as_ref(), home, dir_of)? {
+                    self.subscribers.align();
+                }
                 let shared = unopened.insert(SharedJournal::open(disk, home, options)?);
                 self.subscribers.count_commits(Owner::Shared, shared.journal.commits());
                 for (owner, commits) in extent::discarded(disk.as_ref(), home)? {
@@ -270,7 +281,11 @@ impl JournalActor {
             }
         };
         let (owner, dir) = (Owner::Group(group), (self.dir)(group));
-        let (journal, records) = TrackedJournal::open(disk, home, owner, &dir, options)?;
+        let (mut journal, records) = TrackedJournal::open(disk, home, owner, &dir, options)?;
+        if self.subscribers.is_aligned() {
+            journal.align();
+            shared.journal.align();
+        }
         shared.on_opened(group, &dir, journal.commits())?;
         self.subscribers.count_commits(owner, journal.commits());
         Ok((journal, records))
@@ -321,9 +336,6 @@ impl JournalActor {
     /// Begins the next commits. A real disk completes them at once, a simulated one after a delay.
     fn write(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
         let delay = self.disk.sync_delay();
-        if self.subscribers.may_reuse() {
-            self.journals().for_each(TrackedJournal::allow_reuse);
-        }
         if self.subscribers.may_share() {
             // Appends accumulate during a simulated sync, as they do during a real one.
             if self.streams.values().any(|stream| stream.written.is_some()) {
@@ -348,8 +360,8 @@ impl JournalActor {
         Ok(())
     }
 
-    /// Writes the waiting records of several groups as one block. Returns false if fewer than two
-    /// can share it or the disk is full. Each group then tries its own journal.
+    /// Writes the waiting records of some groups as one block. Returns false if that saves neither a sync nor
+    /// padding, or the disk is full. Each group then tries its own journal.
     fn write_shared(&mut self, sync_time: Duration) -> Result<bool, Failure> {
         let Some(shared) = &mut self.shared else { return Ok(false) };
         let others = self.streams.values().filter(|own| own.is_due()).skip(1).count();
@@ -357,7 +369,9 @@ impl JournalActor {
         let bytes_max = bytes_max.clamp(*SHARED_BYTES.start(), *SHARED_BYTES.end());
         let due = self.streams.iter_mut().filter(|(_, own)| own.can_share(bytes_max));
         let due: Vec<_> = due.take(SHARED_GROUPS_MAX).collect();
-        if due.len() < 2 {
+        // The shared journal stays small, so the padding of tiny commits does not pile up.
+        let is_padded = self.options.may_align && self.subscribers.is_aligned();
+        if due.len() < 2 && !(is_padded && due.iter().any(|(_, own)| own.waiting_bytes > 0)) {
             return Ok(false);
         }
         let additions = due.iter().map(|(group, stream)| {

@@ -11,7 +11,8 @@
 //!     a crash may keep the old or the new entry, never a mixture. Held by
 //!     `renames_and_removals_are_guaranteed_only_after_a_directory_sync`.
 //! DISK-3. A 512-byte sector is written atomically. Unwritten bytes read as zeros inside the file and do not exist
-//!     beyond its end. Held by `synced_bytes_survive_and_unsynced_ones_survive_sector_by_sector` and
+//!     beyond its end. A power cut during a write may zero every physical sector of 4 KiB that the write touches. Held by
+//!     `synced_bytes_survive_and_unsynced_ones_survive_sector_by_sector`, `power_cut_may_zero_a_whole_physical_sector` and
 //!     `unwritten_bytes_are_zeros_within_a_file_and_absent_beyond_it`.
 //! DISK-4. After a failed sync, the state of the bytes it covered is unknown, even after a later `Ok`. The caller must
 //!     stop using the file. Held by `failed_sync_poisons_the_journal_and_is_never_retried` and
@@ -23,7 +24,7 @@
 //! DISK-6. If opening a file fails for lack of file descriptors or memory, the disk retries for a few seconds before it
 //!     returns [`DiskError::Exhausted`]. Held by `open_is_retried_while_descriptors_are_exhausted`.
 //! DISK-7. An error or the end of the process cuts `write_sectors` only between two sectors, or beyond the former end
-//!     of the file. Held by `segment::write`, `direct::write` and `write_to_a_full_disk_stores_the_part_that_fits`.
+//!     of the file. Held by `direct::write` and `write_to_a_full_disk_stores_the_part_that_fits`.
 
 use std::fmt;
 use std::io;
@@ -33,6 +34,9 @@ use std::time::Duration;
 
 /// The unit of atomic writes, in bytes (DISK-3).
 pub const SECTOR_BYTES: u64 = 512;
+
+/// The unit that a disk rewrites as a whole, and that a power cut may destroy (DISK-3).
+pub const PHYSICAL_SECTOR_BYTES: u64 = 4096;
 
 /// The name prefix of temporary files. Permanent files must not use it.
 pub const TEMP_PREFIX: &str = ".tmp-";
@@ -116,6 +120,11 @@ pub trait DiskFile: Send {
 
     /// Makes content and length durable (DISK-1).
     fn sync_data(&mut self) -> Result<(), DiskError>;
+
+    /// Empties the file's cache after a sync. Reads then show only what the disk holds, even if an earlier sync has failed (DISK-4).
+    fn drop_cache(&mut self) -> Result<(), DiskError> {
+        Ok(())
+    }
 
     /// Truncates or zero-extends the file to `len` bytes. The change is durable after `sync_data`.
     fn truncate(&mut self, len: u64) -> Result<(), DiskError>;

@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 use quorate_protocol::GroupId;
 
-use crate::disk::{Disk, DiskError, list_or_empty};
-use crate::journal::{JournalError, commits, is_kept, segment_name, sequence_of};
+use crate::disk::{Disk, DiskError, SECTOR_BYTES, list_or_empty};
+use crate::journal::{JournalError, commits, is_aligned, is_kept, segment_name, sequence_of};
 
 /// First and last segment, by their first sequence numbers. A last of 0 means none.
 type Segments = (u64, u64);
@@ -61,6 +61,23 @@ pub(crate) fn discarded(disk: &dyn Disk, home: &Path) -> Result<BTreeMap<Owner, 
     let names = list_or_empty(disk, home)?;
     let empty = names.iter().filter_map(|name| parse(name)).filter(|(_, (_, last))| *last == 0);
     Ok(empty.filter_map(|(owner, (next, _))| Some((owner, next.checked_sub(1)?))).collect())
+}
+
+/// Whether the last release could open the journals of `home`, of which there is at least one. `dir_of` finds them.
+pub(crate) fn allows_rollback(
+    disk: &dyn Disk,
+    home: &Path,
+    dir_of: impl Fn(Owner) -> PathBuf,
+) -> Result<bool, DiskError> {
+    let (names, mut has_journal) = (list_or_empty(disk, home)?, false);
+    for (owner, (_, last)) in names.iter().filter_map(|name| parse(name)).filter(|it| it.1.1 > 0) {
+        match disk.read_at(&dir_of(owner).join(segment_name(last)), 0, SECTOR_BYTES as usize) {
+            Ok(header) if is_aligned(&header) => return Ok(false),
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => has_journal = true,
+        }
+    }
+    Ok(has_journal)
 }
 
 /// Checks that the journal in `dir` has the recorded segments.

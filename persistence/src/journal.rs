@@ -27,6 +27,8 @@
 //! JOURNAL-6. A file is used again only if it holds nothing but zeros and sealed sectors, and its old name is durably
 //!     gone. Held by `power_failure_while_a_file_is_reused_loses_no_commit` and
 //!     `file_of_the_first_format_is_not_kept_for_reuse`.
+//! JOURNAL-7. In format 3, nothing writes to a physical sector that holds a synced block or the header, not even `open`. Held by
+//!     `segment::write` and `power_cut_that_tears_physical_sectors_loses_no_commit`.
 //!
 //! # Recovery
 //! `open` reads blocks in order. An invalid block has one of two causes:
@@ -68,15 +70,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use crate::disk::{Disk, DiskError, DiskFile, SECTOR_BYTES};
+use crate::disk::{Disk, DiskError, DiskFile, PHYSICAL_SECTOR_BYTES};
 pub use error::JournalError;
 pub use look::{JournalSummary, Torn, commits, look};
 pub(crate) use reuse::is_kept;
 use scan::Segment;
 pub(crate) use scan::verify;
 pub use segment::COMMIT_BYTES_MAX;
-use segment::{FRAME_BYTES, HEADER_BYTES, SegmentHeader};
-pub(crate) use segment::{put_record, records, segment_name, sequence_of};
+use segment::{FRAME_BYTES, Format, HEADER_BYTES, SegmentHeader};
+pub(crate) use segment::{is_aligned, put_record, records, segment_name, sequence_of};
 
 /// Buffer capacity retained between commits. Any excess is freed.
 const BUFFER_BYTES_KEPT: usize = 256 * 1024;
@@ -89,6 +91,8 @@ pub struct JournalOptions {
     /// Whether to zero-fill new segments while commits are small. This slows their creation, but makes each sync
     /// cheaper and reserves the disk space.
     pub zero_fill: bool,
+    /// Whether [`Journal::align`] has an effect.
+    pub may_align: bool,
     /// The seed for segment salts. It must be unique per journal and unknown to clients.
     pub seed: u64,
 }
@@ -123,8 +127,8 @@ pub struct Journal {
     segments: VecDeque<Segment>,
     current: Option<Current>,
     spare: Option<Spare>,
-    /// See [`Journal::allow_reuse`].
-    may_reuse: bool,
+    /// That of the next block.
+    format: Format,
     /// The files of dropped segments that later ones will use.
     kept: Vec<reuse::Kept>,
     /// Whether the next segment is short.
@@ -169,7 +173,6 @@ struct Spare {
 /// The block between `write` and `sync`.
 struct Unsynced {
     bytes: usize,
-    payload: usize,
     mark: u64,
 }
 
@@ -192,7 +195,7 @@ impl Journal {
             segments: VecDeque::new(),
             current: None,
             spare: None,
-            may_reuse: false,
+            format: Format::Plain,
             kept: Vec::new(),
             begins_short: false,
             is_busy: false,
@@ -206,6 +209,13 @@ impl Journal {
         };
         let records = journal.recover()?;
         Ok((journal, records))
+    }
+
+    /// Gives each further block physical sectors of its own (JOURNAL-7), in format 3. The last release cannot read that.
+    pub fn align(&mut self) {
+        if self.options.may_align {
+            self.format = Format::Aligned;
+        }
     }
 
     /// Makes an empty journal continue the sequence numbers of a discarded one.
@@ -242,7 +252,7 @@ impl Journal {
     /// Makes room for records of these lengths. A buffer that doubles is copied, and faults in twice their pages.
     pub(crate) fn reserve(&mut self, lengths: impl Iterator<Item = usize>) {
         let bytes: usize = lengths.map(|length| FRAME_BYTES + length).sum();
-        self.buffer.reserve(bytes.min(COMMIT_BYTES_MAX) + SECTOR_BYTES as usize);
+        self.buffer.reserve(bytes.min(COMMIT_BYTES_MAX) + PHYSICAL_SECTOR_BYTES as usize);
     }
 
     /// Drops the records that were appended and not written.
@@ -293,7 +303,7 @@ impl Journal {
         }
         match self.write_buffer(preamble) {
             Ok(bytes) => {
-                self.unsynced = Some(Unsynced { bytes, payload, mark: self.buffer_mark });
+                self.unsynced = Some(Unsynced { bytes, mark: self.buffer_mark });
                 self.clear_buffer();
                 Ok(Committed { bytes: bytes as u64 })
             }
@@ -337,7 +347,7 @@ impl Journal {
         current.small_run =
             if unsynced.bytes <= scan::SMALL_BLOCK_BYTES { current.small_run + 1 } else { 0 };
         segment.len = segment.len.max(current.end as u64);
-        segment.count_block(unsynced.bytes, unsynced.payload);
+        segment.count_block(unsynced.bytes);
         segment.mark = match is_planted(Bug::TrimByLastMark) {
             true => unsynced.mark,
             false => segment.mark.max(unsynced.mark),
@@ -446,7 +456,8 @@ impl Journal {
         };
         let fits = self.current.as_ref().is_some_and(|current| {
             let payload = if current.is_empty() { first_payload } else { payload };
-            current.end + current.header.format.block_bytes(payload) <= current.capacity
+            current.header.format == self.format
+                && current.end + self.format.block_bytes(payload) <= current.capacity
         });
         if !fits {
             self.begin_segment(first_payload)?;

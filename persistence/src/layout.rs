@@ -6,6 +6,8 @@
 //! <dir>/debug-token              the secret that opens the debug port during this run, as text
 //! <dir>/peers                    the accepted incarnations of the other nodes
 //! <dir>/lineage                  this directory's runs and the peers' last known positions
+//! <dir>/place                    says, as text, which file it is itself, so that a copy of the directory shows
+//! <dir>/halted                   why the node must not start, as text, until an operator has decided
 //! <dir>/members                  the last known members and their addresses
 //! <dir>/replicas                 the groups that this node has replicas of, once the store is sharded
 //! <dir>/journal-g<N>-<first>-<last>   the segments that the journal of group N must have
@@ -50,6 +52,10 @@ pub const IDENTITY_FORMAT_SHARED: u32 = 3;
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
 const LINEAGE_FILE: &str = "lineage";
+/// The file that shows whether the directory was copied.
+pub(crate) const PLACE_FILE: &str = "place";
+/// The file that keeps a node from starting.
+pub const HALTED_FILE: &str = "halted";
 /// The file that lists a node's replicas in a sharded store.
 pub const REPLICAS_FILE: &str = "replicas";
 
@@ -363,7 +369,8 @@ fn create(
     quarantine::finish(disk, path).map_err(|error| LayoutError::of(path, error))?;
     let names = disk.list(path).map_err(|error| LayoutError::of(path, error))?;
     // A lineage save may have been in flight when the directory was set aside.
-    let is_data = |name: &String| !quarantine::is_no_data(name) && name != LINEAGE_FILE;
+    let is_data =
+        |name: &String| !quarantine::is_no_data(name) && name != LINEAGE_FILE && name != PLACE_FILE;
     if let Some(found) = names.into_iter().find(is_data) {
         return Err(LayoutError::NoIdentity { path: path.into(), found });
     }

@@ -24,7 +24,7 @@
 //!
 //! # Invariants
 //! [`disk`] defines the disk guarantees DISK-1 to DISK-7. [`journal`] defines JOURNAL-1 to
-//! JOURNAL-6, `extent` defines EXTENT-1 to EXTENT-3, and `shared` defines SHARED-1 to SHARED-4.
+//! JOURNAL-7, `extent` defines EXTENT-1 to EXTENT-3, and `shared` defines SHARED-1 to SHARED-4.
 //!
 //! # Non-goals
 //! - Retries. After a failed write or sync the journal rejects all calls, and the node exits. Only
@@ -47,6 +47,7 @@ mod messages;
 mod numbered;
 mod parts;
 pub mod pins;
+pub mod place;
 mod quarantine;
 mod reading;
 pub mod real;

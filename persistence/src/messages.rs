@@ -60,8 +60,8 @@ pub enum JournalMessage {
     },
     /// From a replica whose group has a level that older formats cannot serve: the node's groups may use the shared journal.
     Share,
-    /// Likewise: the journals may [reuse their files](crate::Journal::allow_reuse).
-    Reuse,
+    /// From a replica whose group the last release cannot serve: the journals may [align their blocks](crate::Journal::align).
+    Align,
     /// From a group's wiring: report free space to its rsm, across restarts of either actor.
     #[display("Watch {group}")]
     Watch {
@@ -79,7 +79,7 @@ pub enum JournalMessage {
     },
 }
 
-quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Discard, Share, Reuse, Watch, Look });
+quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Discard, Share, Align, Watch, Look });
 
 /// An event that the journal actor sends to a group's acceptor.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -262,6 +262,12 @@ impl DiskFile for NamedFile {
         let _ = rustix::fs::fadvise(&self.file, offset, len, rustix::fs::Advice::DontNeed);
     }
 
+    #[cfg(target_os = "linux")]
+    fn drop_cache(&mut self) -> Result<(), DiskError> {
+        let dropped = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
+        with_context("drop the cache of", &self.path, dropped.map_err(io::Error::from))
+    }
+
     fn sync_data(&mut self) -> Result<(), DiskError> {
         let synced = if self.cut { self.file.sync_all() } else { self.file.sync_data() };
         with_context("sync", &self.path, synced)?;

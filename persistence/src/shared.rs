@@ -2,9 +2,8 @@
 //!
 //! A group's records are stored long-term in its own journal. The shared journal holds only the
 //! group's *tail*: the records that will form the next block of its own journal. That block is
-//! written when the group commits alone, or when the shared journal has grown too large. An idle
-//! group therefore never blocks trimming here, and a node with one group never has a shared
-//! journal.
+//! written when the group makes a commit of its own, or when the shared journal has grown too large. An idle
+//! group therefore never blocks trimming here.
 //!
 //! ```text
 //! shared   | g1:8 g2:5 | g1:8 g3:2 | g2:6 g3:2 |     an entry names a group and its next block

@@ -5,7 +5,8 @@
 //! DISK-5 of [`disk`](crate::disk), and this disk exercises every behaviour that they allow:
 //!
 //! - **Unsynced writes**: a crash keeps each one, drops it, or keeps some of its sectors. Later
-//!   writes may survive while earlier ones do not. The same applies to truncations.
+//!   writes may survive while earlier ones do not. The same applies to truncations. With
+//!   [large sectors](SimDisk::set_large_sectors), a crash may also zero the synced bytes beside such a write.
 //! - **Unsynced names**: a crash keeps or drops each creation, rename and removal independently.
 //!   Renames are atomic. Directories themselves are durable immediately.
 //! - **A failed directory sync** leaves the entries unsynced. The disk then rejects changes from
@@ -76,6 +77,7 @@ struct State {
     /// Set after a failed directory sync (DISK-5).
     read_only: bool,
     bytes_max: Option<u64>,
+    has_large_sectors: bool,
     sync_delay: RangeInclusive<Duration>,
     /// The sync bandwidth, which applies to `unsynced_bytes`.
     bytes_per_ms: Option<u64>,
@@ -242,6 +244,7 @@ impl SimDisk {
             fail_dir_sync_in: None,
             read_only: false,
             bytes_max: None,
+            has_large_sectors: false,
             sync_delay: Duration::ZERO..=Duration::ZERO,
             bytes_per_ms: None,
             unsynced_bytes: 0,
@@ -361,6 +364,11 @@ impl SimDisk {
     /// next crash, which may keep or lose the affected entries (DISK-5).
     pub fn fail_dir_sync_after(&self, syncs: u64) {
         self.state().fail_dir_sync_in = Some(syncs);
+    }
+
+    /// Lets a crash zero whole physical sectors (DISK-3). Only journals of format 3 survive that.
+    pub fn set_large_sectors(&self) {
+        self.state().has_large_sectors = true;
     }
 
     /// Sets the capacity in bytes. `None` means unlimited.
@@ -657,6 +665,14 @@ impl DiskFile for SimFile {
         for (_, change) in std::mem::take(&mut inode.unsynced) {
             change.apply(&mut inode.durable);
         }
+        Ok(())
+    }
+
+    fn drop_cache(&mut self) -> Result<(), DiskError> {
+        let mut state = self.begin("drop the cache of")?;
+        let inode = state.inode(self.inode);
+        inode.visible = inode.durable.clone();
+        inode.unsynced.iter().for_each(|(_, change)| change.apply(&mut inode.visible));
         Ok(())
     }
 

@@ -152,6 +152,10 @@ impl DiskFile for SwitchableFile {
         self.file.sync_data()
     }
 
+    fn drop_cache(&mut self) -> Result<(), DiskError> {
+        self.file.drop_cache()
+    }
+
     fn truncate(&mut self, len: u64) -> Result<(), DiskError> {
         self.check_room(len)?;
         self.file.truncate(len)

@@ -30,8 +30,8 @@ pub struct JournalSubscribers {
     commits_total: Arc<AtomicU64>,
     /// Whether groups may share commits. See [`JournalMessage::Share`](crate::JournalMessage::Share).
     may_share: Arc<AtomicBool>,
-    /// See [`JournalMessage::Reuse`](crate::JournalMessage::Reuse).
-    may_reuse: Arc<AtomicBool>,
+    /// See [`JournalMessage::Align`](crate::JournalMessage::Align).
+    is_aligned: Arc<AtomicBool>,
     bytes: Arc<AtomicU64>,
     records: Arc<AtomicU64>,
     sync_timings: Arc<Timings>,
@@ -104,12 +104,12 @@ impl JournalSubscribers {
         self.may_share.load(Relaxed)
     }
 
-    pub(crate) fn allow_reuse(&self) {
-        self.may_reuse.store(true, Relaxed);
+    pub(crate) fn align(&self) {
+        self.is_aligned.store(true, Relaxed);
     }
 
-    pub(crate) fn may_reuse(&self) -> bool {
-        self.may_reuse.load(Relaxed)
+    pub(crate) fn is_aligned(&self) -> bool {
+        self.is_aligned.load(Relaxed)
     }
 
     /// Records a completed write.

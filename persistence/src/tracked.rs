@@ -75,9 +75,9 @@ impl TrackedJournal {
         self.journal.stats().bytes_on_disk - self.journal.kept_bytes()
     }
 
-    /// See [`Journal::allow_reuse`].
-    pub(crate) fn allow_reuse(&mut self) {
-        self.journal.allow_reuse();
+    /// See [`Journal::align`].
+    pub(crate) fn align(&mut self) {
+        self.journal.align();
     }
 
     /// Whether it keeps files for reuse.

@@ -88,4 +88,10 @@ rules! {
     14: asks_all_groups,
     /// The lowest bits of a `SCAN` cursor also count the changes of the families.
     14: has_long_scan_marks,
+    /// Each commit of a journal has physical sectors of its own.
+    14: aligns_journals,
+    /// Commands that list keys leave out those beyond their user's patterns.
+    14: hides_foreign_keys,
+    /// The settings list the nodes that have the key of the CA.
+    14: lists_ca_holders,
 }

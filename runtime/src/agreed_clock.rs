@@ -72,8 +72,7 @@ impl AgreedClock {
         reading: ClockReading,
         (asked_ms, now_ms): (u64, u64),
     ) {
-        let started =
-            |ms: u64, uptime_ms: u64| ms.cast_signed().saturating_sub_unsigned(uptime_ms);
+        let started = |ms: u64, uptime_ms: u64| ms.cast_signed().saturating_sub_unsigned(uptime_ms);
         let earliest = |ms: u64| started(ms, now_ms).saturating_sub(ROUNDING_MS);
         let new = (earliest(reading.wall_ms), started(reading.wall_ms, asked_ms));
         let former = self.peers.get(&peer).map(|peer| peer.start);

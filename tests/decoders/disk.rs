@@ -31,7 +31,8 @@ use super::nodes::{position, replies};
 use crate::damage::{Bound, Target};
 
 const JOURNAL: &str = "/data/journal";
-const OPTIONS: JournalOptions = JournalOptions { segment_bytes: 1024, zero_fill: false, seed: 9 };
+const OPTIONS: JournalOptions =
+    JournalOptions { segment_bytes: 1024, zero_fill: false, may_align: false, seed: 9 };
 
 fn open(disk: &SimDisk) -> Result<Vec<Bytes>, JournalError> {
     let (_, records) = Journal::open(Arc::new(disk.clone()), Path::new(JOURNAL), OPTIONS)?;
@@ -41,18 +42,15 @@ fn open(disk: &SimDisk) -> Result<Vec<Bytes>, JournalError> {
 /// Corrupts the first or the last segment of a journal, in format 1 or with sealed sectors.
 pub(super) fn journal(begins: bool, is_sealed: bool) -> Target {
     let disk = SimDisk::new(1);
-    let sealed = JournalOptions { segment_bytes: 3072, zero_fill: true, ..OPTIONS };
-    // Only larger records get sealed sectors.
-    let (options, least) = if is_sealed { (sealed, 300) } else { (OPTIONS, 0) };
+    let sealed =
+        JournalOptions { segment_bytes: 4 * 4096, zero_fill: true, may_align: true, ..OPTIONS };
+    let options = if is_sealed { sealed } else { OPTIONS };
     let (mut journal, _) =
         Journal::open(Arc::new(disk.clone()), Path::new(JOURNAL), options).unwrap();
-    journal.allow_reuse();
+    journal.align();
     for slot in 1..=12_u64 {
         journal
-            .append(
-                format!("record {slot} {}", "x".repeat(least + 20 * slot as usize)).as_bytes(),
-                slot,
-            )
+            .append(format!("record {slot} {}", "x".repeat(20 * slot as usize)).as_bytes(), slot)
             .unwrap();
         journal.commit(b"preamble").unwrap();
     }
@@ -66,7 +64,7 @@ pub(super) fn journal(begins: bool, is_sealed: bool) -> Target {
     let written = open(&disk).unwrap();
     let file = if begins { segments.first() } else { segments.last() }.unwrap().clone();
     let sample = disk.peek(&file).unwrap();
-    assert_eq!(sample[4], 1 + u8::from(is_sealed), "the format");
+    assert_eq!(sample[4], 1 + 2 * u8::from(is_sealed), "the format");
     let words: &[&[u8]] = &[b"QRJS", b"QRJB", b"End."];
     Target::new(vec![sample], words, Bound { base: 1 << 20, per_byte: 40 }, move |input, _| {
         let disk = disk.fork();
@@ -166,7 +164,7 @@ pub(super) fn pins() -> Target {
 pub(super) fn lineages() -> Target {
     let peer = Member { node: NodeId(2), incarnation: Incarnation(5) };
     let mut lineage = Lineage::default().opened_by(7).with_run(9);
-    let history = lineage.history().clone();
+    let history = lineage.history();
     lineage.on_reached(peer, Some(&history)).and(lineage.on_called(peer, Some(&history))).unwrap();
     Target::new(vec![lineage.encode()], &[b"format", b"commits"], Bound::SERDE, |input, _| {
         let Ok(found) = Lineage::from_bytes(input) else { return false };

@@ -105,7 +105,7 @@ pub(super) fn frames_and_handshakes() -> Target {
         founder,
         to: NodeId(1),
         protocol,
-        history: Some(Lineage::default().opened_by(7).with_run(9).history().clone()),
+        history: Some(Lineage::default().opened_by(7).with_run(9).history()),
     };
     let welcome = Welcome { cluster_id: cluster_id.into(), from, founder, protocol, history: None };
     let expel = Frame::Outdated(frame::Outdated { by: welcome.clone(), is_expelled: true });

@@ -204,8 +204,8 @@ fn connected(pieces: &[&[u8]]) -> ConnectionSummary {
                     Work::Manage(_) => connection.managed(seq, MembershipOutcome::Unknown),
                     Work::Gateway(GatewayCall::Connections(ref call)) => {
                         let own = connection.session().clone();
-                        let (answer, _) = call.answer(own.id, [&own].into_iter(), &node);
-                        connection.complete_call(seq, answer);
+                        let count = call.selects(&own, own.id, &node).into();
+                        connection.complete_call(seq, call.reply(count, own.describe(&node)));
                     }
                     Work::Gateway(_) => connection.complete_call(seq, Value::OK),
                 }

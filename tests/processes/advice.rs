@@ -1,4 +1,4 @@
-//! Each test makes a state, does what the doctor advises, and sees it healed. `full_disks` and `rotation` do so for their cures.
+//! Each test makes a state, does what the doctor advises, and sees it healed. `copies`, `full_disks`, `rotation` and `setup` do so for their cures.
 
 use std::{
     fs::{self, Permissions},
@@ -340,9 +340,16 @@ fn advice_about_the_archive_makes_it_whole() {
 
 #[test]
 fn every_cure_is_followed_by_a_test() {
-    let tests =
-        [include_str!("advice.rs"), include_str!("full_disks.rs"), include_str!("rotation.rs")]
-            .concat();
+    let tests = [
+        include_str!("advice.rs"),
+        include_str!("copies.rs"),
+        include_str!("full_disks.rs"),
+        include_str!("rotation.rs"),
+        include_str!("setup.rs"),
+        // This one needs other machines.
+        include_str!("../../packaging/secrets.sh"),
+    ]
+    .concat();
     let names = include_str!("../../tools/src/doctor/cures.rs").split("pub const ").skip(1);
     for name in names.map(|rest| rest.split_once(':').unwrap().0) {
         assert!(

@@ -208,11 +208,18 @@ fn restored_store_never_reuses_a_version_of_the_lost_store() {
 }
 
 #[test]
-fn backup_keeps_databases_ttls_and_functions() {
+fn backup_keeps_databases_ttls_functions_and_settings() {
     let old = Cluster::started_on(Engine::Paxos, 3);
     let mut connection = old.connect(0);
-    let commands =
-        ["SET k first", "SELECT 5", "SET k fifth EX 5000", "SET gone v PX 1", "SELECT 0"];
+    let commands = [
+        "SET k first",
+        "SELECT 5",
+        "SET k fifth EX 5000",
+        "SET gone v PX 1",
+        "SELECT 0",
+        "CONFIG SET notify-keyspace-events Ex",
+        "CONFIG SET timeout 900",
+    ];
     for command in commands {
         let mut words = command.split(' ');
         let mut command = redis::cmd(words.next().expect("a name"));
@@ -241,6 +248,32 @@ fn backup_keeps_databases_ttls_and_functions() {
     assert!((4800..=5000).contains(&left), "{left} s are left of 5000");
     assert_eq!(ask("GET gone"), redis::Value::Nil);
     assert_eq!(ask("FCALL greet 0"), redis::Value::BulkString(b"hello".into()));
+    for (name, value) in [("notify-keyspace-events", "xE"), ("timeout", "900")] {
+        let pair = [name, value].map(|text| redis::Value::BulkString(text.into()));
+        assert_eq!(ask(&format!("CONFIG GET {name}")), redis::Value::Array(pair.into()));
+    }
+}
+
+#[test]
+fn restore_counts_the_keys_that_have_expired_since_the_backup_apart() {
+    let old = Cluster::started(3);
+    ask::<()>(&old, 0, &["SET", "lasting", "v", "EX", "5000"]);
+    ask::<()>(&old, 0, &["HSETEX", "lasting hash", "EX", "5000", "FIELDS", "1", "f", "v"]);
+    // A slow machine needs a longer time to get the keys into a backup.
+    let mut lives_ms = (0..).map(|doublings| 500_u64 << doublings);
+    let path = wait_until("a backup with all keys", || {
+        let life_ms = lives_ms.next()?.to_string();
+        ask::<()>(&old, 0, &["SET", "brief", "v", "PX", &life_ms]);
+        ask::<()>(&old, 0, &["HSETEX", "hash", "PX", &life_ms, "FIELDS", "1", "f", "v"]);
+        let path = backup(&old, &life_ms);
+        (quorate_json(&["verify", text(&path)]).1["keys"] == 4).then_some(path)
+    });
+    let exist = || ask::<u64>(&old, 0, &["EXISTS", "brief", "hash"]);
+    wait_until("the end of two keys", || (exist() == 0).then_some(()));
+    let new = Cluster::started(3);
+    let (code, report) = restore(&new, &path, &[]);
+    assert_eq!((code, &report["restored"], &report["expired"]), (0, &2.into(), &2.into()));
+    assert_eq!(ask::<u64>(&new, 0, &["DBSIZE"]), 2);
 }
 
 /// Increments a few counters in turn until `stop` is set.

@@ -3,8 +3,12 @@
 
 use std::{fs, path::Path, process::Command};
 
+use quorate_cluster::lineage::Lineage;
 use quorate_node::config::Engine;
+use quorate_persistence::{DataDir, Identity, RealDisk, read_atomic, write_atomic};
+use quorate_protocol::{Incarnation, Member, NodeId};
 use quorate_sim::seeds;
+use quorate_tools::doctor::cures;
 
 use crate::common::{
     Cluster, ask, ask_many, http_get, is_whole, on_each_engine, quorate, run, wait_until,
@@ -88,6 +92,8 @@ fn copied_directory_running_elsewhere_never_mixes_with_its_original() {
         for seed in seeds(1) {
             let mut original = with_address_in_log(engine);
             let mut copy = copy_of(&original);
+            // As images of disks, the copies call at once.
+            copy.configs.iter().for_each(|it| fs::remove_file(it.dir.join("place")).unwrap());
             original.start(2);
             wait_until("n3 runs", || http_get(original.debug(2), "/healthz"));
             // With odd seeds, the copy connects to n3 before the original does.
@@ -168,6 +174,158 @@ fn stale_directory_copy_forms_no_majority_and_rejoins_like_a_lost_disk() {
     });
 }
 
+/// Returns a stopped cluster in which n1 has 100 increments, n2 was down for them, and n3 has a copy from before them.
+fn with_older_copy(engine: Engine) -> Cluster {
+    let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();
+    ask::<()>(&cluster, 0, &["SET", "count", "0"]);
+    let (image, dir) = (cluster.dir.path().join("image"), cluster.configs[2].dir.clone());
+    cluster.kill(1);
+    cluster.freeze(2, true);
+    copy_dir(&dir, &image);
+    cluster.freeze(2, false);
+    for count in 1..=100 {
+        ask::<()>(&cluster, 0, &["SET", "count", &count.to_string()]);
+    }
+    cluster.kill(2);
+    copy_dir(&image, &dir);
+    (0..3).for_each(|i| cluster.configs[i].request_deadline_ms = 1800);
+    cluster
+}
+
+fn assert_serves_nothing(cluster: &Cluster, i: usize) {
+    wait_until("it runs", || http_get(cluster.debug(i), "/healthz"));
+    let (code, read, error) =
+        run(quorate().args(["get", "count", "--node", &cluster.resp(i).to_string()]));
+    assert!(code == Some(1) && error.contains("majority"), "n{}: {read:?} {error}", i + 1);
+}
+
+#[test]
+fn older_copy_forms_no_majority_with_a_node_that_was_down() {
+    on_each_engine(|engine| {
+        let mut cluster = with_older_copy(engine);
+        // n1 may not have saved the last progress of n3.
+        cluster.kill(0);
+        (1..3).for_each(|i| cluster.start(i));
+        wait_for_line(&cluster, &[2], "was copied or moved");
+        // A restart does not end the wait.
+        cluster.kill(2);
+        cluster.start(2);
+        (1..3).for_each(|i| assert_serves_nothing(&cluster, i));
+        crate::advice::advises(&cluster, 2, cures::CONFIRM_COPY);
+        cluster.start(0);
+        wait_until("n3 is confirmed, or has rejoined", || {
+            if cluster.running[2].as_mut()?.child.try_wait().unwrap().is_some() {
+                cluster.running[2] = None;
+                cluster.start(2);
+            }
+            is_whole(&cluster, 2).and(http_get(cluster.debug(2), "/readyz"))
+        });
+        (0..3).for_each(|i| assert_eq!(ask::<u32>(&cluster, i, &["GET", "count"]), 100));
+        assert_eq!(content(&cluster), ["same"; 3]);
+        crate::advice::is_healed(&cluster, 2, cures::CONFIRM_COPY);
+    });
+}
+
+#[test]
+fn moved_directory_votes_once_its_peers_have_confirmed_it() {
+    on_each_engine(|engine| {
+        let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();
+        write(&cluster, 0, "before");
+        cluster.kill(2);
+        let (former, dir) = (cluster.configs[2].dir.clone(), cluster.dir.path().join("moved"));
+        copy_dir(&former, &dir);
+        cluster.configs[2].dir = dir;
+        cluster.start(2);
+        wait_for_line(&cluster, &[2], "have confirmed the copied directory");
+        cluster.wait_ready();
+        cluster.kill(0);
+        cluster.kill(2);
+        cluster.start(2);
+        write(&cluster, 2, "after");
+        assert_holds(&cluster, "after");
+    });
+}
+
+#[test]
+fn no_node_serves_the_shorter_of_two_histories_that_meet() {
+    on_each_engine(|engine| {
+        let mut cluster = with_older_copy(engine);
+        let lineage = cluster.configs[0].dir.join("lineage");
+        // n1 saves what it has heard within a second.
+        let read = |path: &Path| {
+            Lineage::from_bytes(&read_atomic(&RealDisk, path).unwrap().unwrap()).unwrap()
+        };
+        let (n3, copy) =
+            (cluster.configs[2].dir.clone(), read(&cluster.configs[2].dir.join("lineage")));
+        let identity = Identity::read(&RealDisk, &n3).unwrap().unwrap();
+        let member = Member { node: NodeId(3), incarnation: Incarnation(identity.incarnation) };
+        let commits =
+            DataDir::commits_in(&RealDisk, &n3, |group| DataDir::journal_in(&n3, group.0)).unwrap();
+        let copy = copy.with_run(commits).history();
+        wait_until("n1 has saved the progress of n3", || {
+            read(&lineage).check_past(member, &copy).err()
+        });
+        cluster.kill(0);
+        // As with the image of a disk, n3 does not know that it is a copy.
+        fs::remove_file(n3.join("place")).unwrap();
+        (1..3).for_each(|i| cluster.start(i));
+        ask::<()>(&cluster, 1, &["SET", "count", "88"]);
+        cluster.start(0);
+        for code in [70, 1] {
+            assert_eq!(cluster.running[1].take().unwrap().wait(), Some(code));
+            wait_for_line(&cluster, &[1], "run `quorate recover` on the directory of n1");
+            assert_serves_nothing(&cluster, 0);
+            // n3 has ended if it was told so before n2 halted.
+            let get = ["get", "count", "--node", &cluster.resp(2).to_string()];
+            assert_ne!(run(quorate().args(get)).0, Some(0));
+            cluster.start(1);
+        }
+        stop(&mut cluster);
+        let saved = cluster.dir.path().join("saved.backup");
+        let mut recover = quorate();
+        recover.args(["recover", "--force-new-group", "--from"]).arg(&cluster.configs[0].dir);
+        assert_eq!(run(recover.arg("--out").arg(&saved)).0, Some(0));
+        let new = Cluster::started(1);
+        let node = new.resp(0).to_string();
+        assert_eq!(run(quorate().args(["restore", "--node", &node]).arg(&saved)).0, Some(0));
+        assert_eq!(ask::<u32>(&new, 0, &["GET", "count"]), 100);
+    });
+}
+
+#[test]
+fn two_directories_that_a_move_has_left_behind_halt_when_the_third_node_returns() {
+    on_each_engine(|engine| {
+        let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();
+        write(&cluster, 0, "before");
+        stop(&mut cluster);
+        let former = [1, 2].map(|i| {
+            let moved = cluster.dir.path().join(format!("moved{i}"));
+            copy_dir(&cluster.configs[i].dir, &moved);
+            std::mem::replace(&mut cluster.configs[i].dir, moved)
+        });
+        cluster.start_all();
+        write(&cluster, 0, "after");
+        let lineage = cluster.configs[0].dir.join("lineage");
+        let saved = || Lineage::from_bytes(&read_atomic(&RealDisk, &lineage).unwrap()?).ok();
+        for (dir, node) in former.iter().zip(2..) {
+            let incarnation = Identity::read(&RealDisk, dir).unwrap().unwrap().incarnation;
+            let member = Member { node: NodeId(node), incarnation: Incarnation(incarnation) };
+            let bytes = read_atomic(&RealDisk, &dir.join("lineage")).unwrap().unwrap();
+            let history = Lineage::from_bytes(&bytes).unwrap().history();
+            wait_until("n1 has saved the new run", || saved()?.check_past(member, &history).err());
+        }
+        stop(&mut cluster);
+        [cluster.configs[1].dir, cluster.configs[2].dir] = former;
+        (1..3).for_each(|i| cluster.start(i));
+        write(&cluster, 1, "on the shorter history");
+        cluster.start(0);
+        for i in 1..3 {
+            assert_eq!(cluster.running[i].take().unwrap().wait(), Some(70));
+            wait_for_line(&cluster, &[i], "run `quorate recover` on the directory of n1");
+        }
+    });
+}
+
 #[test]
 fn forked_cluster_never_sends_clients_to_its_original() {
     on_each_engine(|engine| {
@@ -206,11 +364,11 @@ fn diverged_replicas_are_reported() {
             files.find(|file| file.file_name().to_string_lossy().starts_with("checkpoint-"))
         });
         cluster.kill(2);
-        let disk = quorate_persistence::RealDisk;
-        let mut bytes = quorate_persistence::read_atomic(&disk, &file.path()).unwrap().unwrap();
+        let disk = RealDisk;
+        let mut bytes = read_atomic(&disk, &file.path()).unwrap().unwrap();
         let at = bytes.windows(5).position(|word| word == b"right").unwrap();
         bytes[at..at + 5].copy_from_slice(b"wrong");
-        quorate_persistence::write_atomic(&disk, &file.path(), &bytes).unwrap();
+        write_atomic(&disk, &file.path(), &bytes).unwrap();
         cluster.start(2);
         cluster.wait_ready();
         assert_eq!(content(&cluster), ["same", "same", "differs"]);

@@ -8,6 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use quorate_tools::doctor::cures;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -212,7 +213,7 @@ fn wrong_expired_and_revoked_tokens_admit_nobody() {
 #[test]
 fn tools_have_the_rights_of_their_user() {
     let store = Store::found(&[]);
-    store.redis("ACL SETUSER watcher on >w +info +monitor");
+    store.redis("ACL SETUSER watcher on >w +info +monitor %R~*");
     store.redis("ACL SETUSER saver on >s +info +dump %R~*");
     store.redis("ACL SETUSER shop on >s +@all ~shop:*");
     for (login, line, refusal) in [
@@ -222,6 +223,7 @@ fn tools_have_the_rights_of_their_user() {
         ("watcher:guess", "top", Some("needs a user and password")),
         ("saver:s", "backup --out b", None),
         ("saver:s", "trace --seconds 1", Some("right to run MONITOR")),
+        ("shop:s", "trace --seconds 1", Some("MONITOR on all keys")),
         ("shop:s", "export", Some("on all keys")),
     ] {
         let (code, said) = store.with(&store.login(login), line);
@@ -236,14 +238,17 @@ fn tools_have_the_rights_of_their_user() {
         assert_eq!(http_get(port, path), None, "{path}");
     }
 
-    let mut trace = quorate();
-    trace.arg("trace").env("QUORATE_URL", store.login("watcher:w")).stdout(Stdio::piped());
-    let mut trace = NodeProcess { child: trace.spawn().unwrap() };
-    let mut lines = BufReader::new(trace.child.stdout.take().unwrap()).lines();
-    lines.next().unwrap().unwrap();
-    store.redis("ACL DELUSER watcher");
-    std::thread::spawn(move || lines.count());
-    assert_eq!(trace.wait(), Some(4), "the trace of a removed user ends");
+    for revocation in ["SETUSER watcher off", "SETUSER watcher resetpass >new", "DELUSER watcher"] {
+        store.redis("ACL SETUSER watcher on >w");
+        let mut trace = quorate();
+        trace.arg("trace").env("QUORATE_URL", store.login("watcher:w")).stdout(Stdio::piped());
+        let mut trace = NodeProcess { child: trace.spawn().unwrap() };
+        let mut lines = BufReader::new(trace.child.stdout.take().unwrap()).lines();
+        lines.next().unwrap().unwrap();
+        store.redis(&format!("ACL {revocation}"));
+        std::thread::spawn(move || lines.count());
+        assert_eq!(trace.wait(), Some(4), "the trace ends after {revocation}");
+    }
 }
 
 #[test]
@@ -290,6 +295,116 @@ fn first_machine_with_an_empty_disk_founds_nothing_and_joins_again() {
     first.start(&["join", token["url"].as_str().unwrap(), "--advertise", &host]);
     assert_eq!(first.event("member")["node"], 1);
     assert_eq!(store.ok("get colour").trim(), "green");
+}
+
+#[test]
+fn remote_clients_need_tls_on_every_node_unless_init_allows_plaintext() {
+    for (flags, mode) in [(&[][..], "remote"), (&["--allow-plaintext"], "optional")] {
+        let mut store = Store::found(flags);
+        store.join(&[]);
+        for machine in &store.machines {
+            let file = fs::read_to_string(machine.dir.join("node.toml")).unwrap();
+            assert!(file.contains(&format!("clients = \"{mode}\"")), "{file}");
+        }
+    }
+}
+
+#[test]
+fn list_of_tokens_escapes_control_characters() {
+    let store = Store::found(&[]);
+    store.redis("ACL SETUSER join-9999999999-\x1b[31m on");
+    assert!(store.ok("token list").contains(r"join-9999999999-\u001b[31m"));
+}
+
+#[test]
+fn copied_or_moved_directory_runs_on_its_own_files() {
+    let mut store = Store::found(&[]);
+    store.ok("put colour green");
+    let [original, copy, moved] = ["first", "copy", "moved"].map(|it| store.dir.path().join(it));
+    store.machines[0].process = None;
+    assert_eq!(run(Command::new("cp").arg("-a").args([&original, &copy])).0, Some(0));
+    let file = fs::read_to_string(copy.join("node.toml")).unwrap();
+    fs::write(copy.join("node.toml"), file.replacen("quorate-", "staging-", 1)).unwrap();
+    assert_eq!(run(quorate().args(["fork", "--config"]).arg(copy.join("node.toml"))).0, Some(0));
+    fs::rename(&original, &moved).unwrap();
+    for dir in [copy, moved] {
+        let first = &mut store.machines[0];
+        (first.process, first.dir) = (None, dir);
+        first.start(&["start"]);
+        first.event("ready");
+        assert_eq!(store.ok("get colour").trim(), "green");
+        store.ok("put colour red");
+    }
+}
+
+#[test]
+fn start_founds_nothing_and_a_second_store_halts_when_the_first_claims_its_address() {
+    let mut store = Store::three(&[]);
+    store.ok("put lock holder");
+    store.machines.iter_mut().for_each(|machine| machine.process = None);
+    let (first, unmounted) = (&mut store.machines[0], store.dir.path().join("unmounted"));
+    fs::rename(&first.dir, &unmounted).unwrap();
+    let (code, out, _) = run(&mut first.command(&["start"]));
+    assert!(code == Some(1) && out.contains("Mount its disk") && !first.dir.exists(), "{out}");
+    first.start(&["init"]);
+    first.event("ready");
+
+    store.machines[1].start(&["start"]);
+    let first = &mut store.machines[0];
+    assert_eq!(first.process.take().unwrap().wait(), Some(70));
+    assert!(first.log().contains("expects a member of another cluster"), "{}", first.log());
+    store.machines[1].process = None;
+    let first = &mut store.machines[0];
+    let (code, out, _) = run(&mut first.command(&["init"]));
+    assert!(code == Some(1) && out.contains("has halted"), "{out}");
+
+    fs::remove_dir_all(&first.dir).unwrap();
+    fs::rename(&unmounted, &first.dir).unwrap();
+    store.machines.iter_mut().for_each(|machine| machine.start(&["start"]));
+    wait_until("the first store", || {
+        (store.with(&store.url, "get lock").1 == "holder").then_some(())
+    });
+}
+
+#[test]
+fn doctor_fails_until_the_ca_of_a_silently_removed_node_is_replaced() {
+    let mut store = Store::three(&[]);
+    // Its links stay up.
+    let frozen = store.machines[2].process.as_ref().unwrap().child.id().to_string();
+    assert_eq!(run(Command::new("kill").args(["-STOP", &frozen])).0, Some(0));
+    let finding = "n3 did not answer at its removal";
+    assert!(store.ok("members remove 3").contains(finding));
+    let other = format!("doctor --node {}", store.machines[1].resp());
+    wait_until("the finding", || {
+        Some(store.with(&store.url, &other))
+            .filter(|(code, said)| *code == 1 && said.contains(finding))
+            .inspect(|(_, said)| assert!(said.contains(cures::REPLACE_SECRETS), "{said}"))
+    });
+    store.url = store.json("rotate-ca")["url"].as_str().unwrap().into();
+    wait_until("the doctor is content", || (store.with(&store.url, "doctor").0 == 0).then_some(()));
+    assert_eq!(store.json("token list")["tokens"], serde_json::json!([]));
+}
+
+#[test]
+fn doctor_tells_a_lost_node_from_one_that_has_deleted_the_key() {
+    for nodes in [3, 5] {
+        let mut store = Store::found(&[]);
+        (1..nodes).for_each(|_| store.join(&[]));
+        store.ok("members remove 2");
+        store.machines[1].process.take().unwrap().wait();
+        let doctor = |store: &Store| store.with(&store.url, "doctor").1;
+        assert!(!doctor(&store).contains("did not answer"), "{}", doctor(&store));
+        if nodes == 5 {
+            store.ok("shards status --wait");
+            store.ok("shards set lost-after 5");
+            store.machines[4].process = None;
+            wait_until("the finding", || {
+                doctor(&store).contains("n5 did not answer").then_some(())
+            });
+            store.redis("CONFIG SET ca-holders -n5");
+            assert!(!doctor(&store).contains("n5 did not answer"));
+        }
+    }
 }
 
 #[test]

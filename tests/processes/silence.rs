@@ -109,6 +109,7 @@ fn a_put_costs_one_message_each_way_and_one_sync_per_replica() {
     assert!(envelopes >= 4.0 * puts, "{envelopes} parcels for {PUTS} puts");
     assert!(envelopes <= 4.1 * puts + 2.0 * announced, "{envelopes} parcels for {PUTS} puts");
     // Each replica syncs once per put. A lagging replica may sync two puts together. A majority
-    // cannot, because the next put is sent only after the previous one is durable.
-    assert!((2.0 * puts..=3.0 * puts + 3.0).contains(&syncs), "{syncs} syncs for {PUTS} puts");
+    // cannot, because the next put is sent only after the previous one is durable. These puts fill a
+    // segment, and the next one takes a few syncs.
+    assert!((2.0 * puts..=3.1 * puts).contains(&syncs), "{syncs} syncs for {PUTS} puts");
 }

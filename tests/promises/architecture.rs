@@ -389,6 +389,8 @@ fn only_persistence_touches_files() {
         "node/src/host/encryption.rs",
         // It replaces those certificates.
         "node/src/host/authority.rs",
+        // It is read before the node exists, and written as the node ends.
+        "node/src/host/halt.rs",
         // Process statistics from the OS are not node data.
         "node/src/host/usage.rs",
         // Configurations of a local cluster, values from files.

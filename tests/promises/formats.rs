@@ -44,12 +44,13 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// Current format numbers that have no public `u32` constant.
 const JOURNAL_FORMAT: u32 = 1;
-const JOURNAL_FORMAT_SEALED: u32 = 2;
+const JOURNAL_FORMAT_SEALED: u32 = 3;
 const IMAGE_FORMAT: u32 = FORMAT as u32;
 
 const DIR: &str = "/data";
 const SEGMENT: &str = "/data/groups/g1/journal/00000000000000000001.seg";
-const OPTIONS: JournalOptions = JournalOptions { segment_bytes: 1024, zero_fill: false, seed: 9 };
+const OPTIONS: JournalOptions =
+    JournalOptions { segment_bytes: 1024, zero_fill: false, may_align: false, seed: 9 };
 
 /// A file's content as text, or the reason for rejecting it.
 type Decoded = Result<String, Box<dyn Error + Send + Sync>>;
@@ -256,8 +257,8 @@ fn configuration() -> Members {
 fn lineage() -> Vec<u8> {
     let [mut own, other] = [7, 8].map(|process| Lineage::default().opened_by(process).with_run(5));
     let member = Member { node: NodeId(2), incarnation: Incarnation(0xfeed) };
-    own.on_reached(member, Some(other.history())).unwrap();
-    own.on_called(member, Some(other.history())).unwrap();
+    own.on_reached(member, Some(&other.history())).unwrap();
+    own.on_called(member, Some(&other.history())).unwrap();
     own.on_commits(member, 70);
     atomic(&own.encode())
 }
@@ -313,7 +314,8 @@ fn journal(hard_state: &impl Serialize, records: &[impl Serialize]) -> Vec<u8> {
 }
 
 fn sealed() -> Vec<u8> {
-    let options = JournalOptions { segment_bytes: 3072, zero_fill: true, ..OPTIONS };
+    let options =
+        JournalOptions { segment_bytes: 4 * 4096, zero_fill: true, may_align: true, ..OPTIONS };
     journal_with(options, &"hard state", &["one sector".to_string(), "two sectors ".repeat(50)])
 }
 
@@ -326,7 +328,7 @@ fn journal_with(
     let path = Path::new(SEGMENT);
     let dir = path.parent().unwrap();
     let (mut journal, _) = Journal::open(Arc::new(disk.clone()), dir, options).unwrap();
-    journal.allow_reuse();
+    journal.align();
     for (record, mark) in records.iter().zip(1..) {
         journal.append(&encode(record), mark).unwrap();
         journal.commit(&encode(hard_state)).unwrap();

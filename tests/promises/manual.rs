@@ -168,6 +168,8 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
         "quorate ",
         "tests/processes/growing.rs and tests/processes/steering.rs",
     ),
+    ("docs/operate/growing.md", "echo quorate://", "`joining` of packaging/namespaces.sh"),
+    ("docs/operate/machines.md", "echo quorate://", "`joining` of packaging/namespaces.sh"),
     ("docs/start/import.md", "quorate ", "tests/processes/import.rs"),
     ("docs/operate/inspecting.md", "", "tests/processes/inspect.rs and page.rs"),
     (

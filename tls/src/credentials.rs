@@ -40,6 +40,8 @@ pub struct Encryption {
     pub tls: Tls,
     /// Whether plaintext connections are refused.
     pub is_required: bool,
+    /// Whether clients on loopback are exempt from that.
+    pub trusts_loopback: bool,
     /// The thread that runs the port's handshakes.
     pub handshakes: Handshakes,
 }
@@ -50,7 +52,12 @@ impl Encryption {
     /// # Errors
     /// Fails if the thread cannot be started.
     pub fn new(tls: Tls, is_required: bool) -> io::Result<Encryption> {
-        Ok(Encryption { tls, is_required, handshakes: Handshakes::start()? })
+        Ok(Encryption {
+            tls,
+            is_required,
+            trusts_loopback: false,
+            handshakes: Handshakes::start()?,
+        })
     }
 }
 
@@ -299,6 +306,12 @@ fn expires(certificates: &[CertificateDer<'static>]) -> Result<u64, TlsError> {
 /// Returns the name that peers expect in a node's certificate.
 pub fn name_of(node: NodeId) -> String {
     format!("n{}.quorate", node.0)
+}
+
+/// Whether a caller that asks for this name means a node.
+pub fn is_name_of_node(name: &str) -> bool {
+    let number = name.strip_prefix('n').and_then(|rest| rest.strip_suffix(".quorate"));
+    number.is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
 /// Returns `name_of(node)` as a rustls server name.

@@ -22,8 +22,8 @@ mod trust;
 pub use self::{
     authority::{Authority, KeyPair, LOCAL_HOSTS},
     credentials::{
-        Credentials, Encryption, Tls, client_config, covers_host, expiry_of, is_for, name_of,
-        server_name,
+        Credentials, Encryption, Tls, client_config, covers_host, expiry_of, is_for,
+        is_name_of_node, name_of, server_name,
     },
     error::TlsError,
     fingerprint::Fingerprint,

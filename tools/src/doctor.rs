@@ -10,6 +10,7 @@ mod certificates;
 mod cold;
 pub mod cures;
 mod directory;
+mod exposure;
 mod finding;
 mod health;
 mod links;
@@ -95,6 +96,12 @@ pub fn examine(named: Option<&Path>, local: &[String]) -> Result<Vec<Section>, N
 pub fn examine_remote(address: &str) -> Result<Section, RequestError> {
     let nodes = others::peers(&members::groups(address)?);
     Ok(examine_cluster(None, &nodes, Some(&http::of_node(address))))
+}
+
+/// Says what to do if a removed node has kept the key of the CA, as the node at this client address knows.
+pub fn exposed_authority(address: &str) -> Option<String> {
+    exposure::examine_authority(address)
+        .map(|it| format!("{}: {}", it.text, cures::REPLACE_SECRETS))
 }
 
 /// `url` has the debug endpoints of any node that runs.

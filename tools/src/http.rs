@@ -40,6 +40,9 @@ pub enum Error {
     /// The URL lacks a host or a port.
     #[error("{0:?} is not a debug URL, such as http://127.0.0.1:7101")]
     Url(String),
+    /// The request was not sent, because it has a secret.
+    #[error(transparent)]
+    NotPrivate(#[from] encryption::NotPrivate),
     /// The connection failed.
     #[error("{0} cannot be reached: {1}")]
     Unreachable(String, io::Error),
@@ -70,7 +73,7 @@ pub struct Answer {
 impl Error {
     /// Whether the node has refused the login or the token, or the user lacks a right.
     pub fn is_denial(&self) -> bool {
-        matches!(self, Error::Status(_, 401 | 403, _))
+        matches!(self, Error::Status(_, 401 | 403, _) | Error::NotPrivate(_))
     }
 }
 
@@ -106,12 +109,18 @@ impl Server {
     fn at(base: &str) -> Result<Server, Error> {
         let Some(node) = node_of(base) else {
             let token = std::env::var("QUORATE_TOKEN").ok().filter(|token| !token.is_empty());
+            if token.is_some() {
+                encryption::check_plaintext(host(base)?)?;
+            }
             return Ok(Server::debug(host(base)?, token.as_deref()));
         };
         let basic = |(user, password): (Vec<u8>, Vec<u8>)| {
             format!("Basic {}", BASE64_STANDARD.encode([user, password].join(&b':')))
         };
         let (tls, authorization) = (encryption::config(), login::current().map(basic));
+        if authorization.is_some() {
+            encryption::check_private(host(node)?)?;
+        }
         Ok(Server { host: host(node)?.into(), tls, authorization, is_debug_port: false })
     }
 

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStringExt;
 
 use quorate_client::{DirectConnection, ErrorCode, Value};
 
+use crate::encryption;
 use crate::node_url::NodeUrl;
 use crate::remote::RequestError;
 
@@ -42,6 +43,9 @@ pub(crate) async fn log_in(
     node: &str,
 ) -> io::Result<Result<(), RequestError>> {
     let Some((user, password)) = current() else { return Ok(Ok(())) };
+    if let Err(error) = encryption::check_private(node) {
+        return Ok(Err(error.into()));
+    }
     Ok(match connection.log_in(Some(&user[..]).filter(|it| !it.is_empty()), &password).await? {
         Value::Bytes(_) => Ok(()),
         Value::Error(text) if ErrorCode::of(&text) == ErrorCode::NoPasswordSet => Ok(()),

@@ -1,5 +1,6 @@
 //! Terminal output: lines, tables, bytes and colours.
 
+use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -13,8 +14,35 @@ pub(crate) fn reserve_stdout() {
     IS_RESERVED.store(true, Relaxed);
 }
 
+/// Whether a terminal may obey this character, or reorder the line for it, although JSON leaves it as it is.
+fn is_hidden(c: char) -> bool {
+    matches!(c, '\u{7f}'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Writes the chosen characters as JSON does.
+fn escaped(text: &str, is_chosen: fn(char) -> bool) -> Cow<'_, str> {
+    let escape = |c| if is_chosen(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() };
+    if text.contains(is_chosen) { text.chars().map(escape).collect() } else { text.into() }
+}
+
+/// Makes a message harmless for a terminal. It may repeat a key or a reply.
+pub fn printable(text: &str) -> Cow<'_, str> {
+    escaped(text, |c| is_hidden(c) || c.is_control() && !matches!(c, '\n' | '\t'))
+}
+
+/// Quotes a word, so that a command with it can be pasted into a shell.
+pub fn quoted(word: &str) -> String {
+    shlex::try_quote(word).map_or_else(|_| word.into(), Into::into)
+}
+
 /// Writes one whole line to standard output, unless that is reserved, and flushes it.
 pub fn say(line: &str) -> io::Result<()> {
+    say_styled(&printable(line))
+}
+
+/// Like [`say`], but keeps escape sequences. The caller must have made users' text [`printable`].
+pub fn say_styled(line: &str) -> io::Result<()> {
+    let line = escaped(line, is_hidden);
     let write = |out: &mut dyn Write| writeln!(out, "{line}").and_then(|()| out.flush());
     match IS_RESERVED.load(Relaxed) {
         true => write(&mut io::stderr().lock()),
@@ -83,6 +111,15 @@ mod tests {
     fn columns_are_as_wide_as_their_widest_cell() {
         let rows = vec![vec!["1".into(), "here".into()], vec!["12".into(), "x".into()]];
         assert_eq!(table(&["n", "where"], &rows), "n   where\n 1  here\n12  x\n");
+    }
+
+    #[test]
+    fn control_characters_are_escaped_and_other_text_stays() {
+        let name = "größe\u{9b}2J\u{7f}\u{202e}\x1b कुंजी";
+        let shown = escaped(&bytes(name.as_bytes()).to_string(), is_hidden).into_owned();
+        assert_eq!(shown, r#""größe\u009b2J\u007f\u202e\u001b कुंजी""#);
+        assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), name);
+        assert_eq!(printable(name), shown.trim_matches('"'));
     }
 
     #[test]

@@ -33,6 +33,9 @@ pub enum RequestError {
     /// The node rejected the password with this reply, so the request was not sent.
     #[error("{0} rejected {source}: {1}", source = login::source())]
     Login(String, String),
+    /// The request was not sent, because it has a secret.
+    #[error(transparent)]
+    NotPrivate(#[from] encryption::NotPrivate),
     /// The node sent this error reply.
     #[error("{0}")]
     Reply(String),

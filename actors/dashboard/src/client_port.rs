@@ -160,7 +160,7 @@ impl Right {
 
     fn is_granted(self, user: &User) -> bool {
         traits_of(self.command()).is_some_and(|command| match self {
-            Right::Dump => user.may_read_all(command),
+            Right::Dump | Right::Monitor | Right::Shards => user.may_read_all(command),
             Right::Authority if !Right::Configure.is_granted(user) => false,
             _ => user.check(command, &[], &[]).is_ok(),
         })
@@ -172,7 +172,8 @@ impl Right {
 pub(crate) enum Caller {
     /// It has shown no password, so it is the default user while that needs none.
     Anonymous,
-    User(Bytes),
+    /// Its name and password. A stream ends when they are no longer valid.
+    User(Bytes, Vec<u8>),
 }
 
 impl Caller {
@@ -184,7 +185,7 @@ impl Caller {
     fn may(&self, right: Right, users: &Users) -> bool {
         let user = match self {
             Caller::Anonymous => users.get(DEFAULT).filter(|user| user.is_open()),
-            Caller::User(name) => users.get(name),
+            Caller::User(name, password) => users.get(name).filter(|user| user.knows(password)),
         };
         user.is_some_and(|user| right.is_granted(user))
     }
@@ -248,7 +249,7 @@ pub(crate) async fn check(
     let right = Right::of(request.method(), path);
     if !right.is_granted(user) {
         let keys = match right {
-            Right::Dump => " on all keys",
+            Right::Dump | Right::Monitor | Right::Shards => " on all keys",
             Right::Authority => " and CONFIG SET",
             _ => "",
         };
@@ -259,7 +260,8 @@ pub(crate) async fn check(
         return Err(unavailable(NO_MAJORITY));
     }
     let is_anonymous = name == DEFAULT && user.is_open();
-    let caller = if is_anonymous { Caller::Anonymous } else { Caller::User(name.clone()) };
+    let caller =
+        if is_anonymous { Caller::Anonymous } else { Caller::User(name.clone(), password) };
     caller.mark(request, &known.users);
     request.conn_data::<Login>().inspect(|login| _ = login.0.replace(Some(name)));
     Ok(())
@@ -282,7 +284,8 @@ mod tests {
             ("+@all ~*", [true; 5]),
             ("+@all -@dangerous ~shop:*", [false, false, false, false, false]),
             ("+info", [true, false, false, false, false]),
-            ("+info +shards|status +monitor", [true, true, true, false, false]),
+            ("+info +shards|status +monitor ~shop:*", [true, false, false, false, false]),
+            ("+info +shards|status +monitor %R~*", [true, true, true, false, false]),
             ("+dump %R~*", [false, false, false, true, false]),
             ("+dump %W~* ~?", [false; 5]),
         ] {

@@ -5,6 +5,7 @@
 mod blocked;
 mod caches;
 mod client;
+mod client_calls;
 mod client_table;
 pub(crate) mod config;
 mod counts;
@@ -43,6 +44,7 @@ use tokio::time::Instant;
 use self::{
     blocked::BlockedClients,
     caches::Caches,
+    client_calls::ClientCalls,
     client_table::ClientTable,
     config::Wiring,
     leaders::LeaderWatch,
@@ -85,6 +87,7 @@ pub struct Gateway {
     /// The blocked clients that were disconnected during this message.
     closed_blocked: Vec<ConnectionId>,
     news: Newsroom,
+    client_calls: ClientCalls,
     pushes: Pushes,
     caches: Caches,
     remote_listeners: RemoteListeners,
@@ -128,6 +131,7 @@ pub fn gateway(
         blocked: BlockedClients::default(),
         closed_blocked: vec![],
         news: Newsroom::default(),
+        client_calls: ClientCalls::default(),
         pushes: Pushes::default(),
         caches: Caches::default(),
         remote_listeners: RemoteListeners::default(),
@@ -198,11 +202,16 @@ impl Gateway {
 
     /// Ends a message or a timer. Has the waiting clients checked after the queued messages, each of which may make room.
     fn settle(&mut self, ctx: &mut Context<Self>) {
-        self.sweep();
-        for id in std::mem::take(&mut self.closed_blocked) {
-            self.update_blocked(id, ctx);
+        loop {
+            self.sweep();
+            for id in std::mem::take(&mut self.closed_blocked) {
+                self.update_blocked(id, ctx);
+            }
+            self.serve_blocked(ctx);
+            if !self.reply_to_callers(ctx) {
+                break;
+            }
         }
-        self.serve_blocked(ctx);
         self.news.set_waiters(self.blocked.has_rosters());
         if self.requests.admission.waiting() > 0 || self.news.is_due() {
             ctx.request_flush();
@@ -248,6 +257,7 @@ impl Gateway {
         let begins_to_wait = client.connection.begins_to_wait();
         let needs_login = client.connection.session().needs_login(&self.info);
         self.clients.note_login(id, needs_login, ctx.now());
+        self.clients.note_plaintext(id, &mut self.info);
         if has_side_effects {
             self.process_publications(id, ctx);
             self.show_requests(id, ctx);
@@ -363,6 +373,7 @@ impl Gateway {
         }
         self.spread_news(ctx);
         if is_up {
+            self.repeat_calls(node, ctx);
             self.info.access.on_peer_up();
             // Either node may have restarted and lost the other's scripts.
             let ask = Message::AskScripts(ctx.name().node);
@@ -601,6 +612,9 @@ impl Actor for Gateway {
             self.admit_waiting(ctx);
         }
         self.flush_news(ctx);
+        if self.reply_to_callers(ctx) {
+            self.settle(ctx);
+        }
         self.requests.flush(ctx);
         for id in self.pushes.take_unwritten(&mut self.clients) {
             self.write_pushed(id, ctx);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use memchr::memmem;
 use quorate_kvserver::{Op, RedisCall, Subscribers, Tracker, Waiting};
 
-use crate::{NodeInfo, Publication, channels::Kind};
+use crate::{NodeInfo, Publication, channels::Kind, identity::Identity};
 
 /// A script's call has all subscriptions up to this size. Beyond it, it has those of the channels among its arguments.
 const SUBSCRIPTIONS_BYTES_MAX: usize = 4096;
@@ -12,7 +12,7 @@ const SUBSCRIPTIONS_BYTES_MAX: usize = 4096;
 const COUNT_BYTES: usize = 4;
 
 /// Lets a script count subscribers. All replicas must get the same numbers, so these go into the log.
-pub(crate) fn add_subscribers(call: &mut RedisCall, node: &NodeInfo) {
+pub(crate) fn add_subscribers(call: &mut RedisCall, identity: &Identity, node: &NodeInfo) {
     let census = node.subscribers();
     let mentions = |arg: &Bytes| {
         ["ublish", "UBLISH", "ubsub", "UBSUB", "ubSub"]
@@ -34,7 +34,11 @@ pub(crate) fn add_subscribers(call: &mut RedisCall, node: &NodeInfo) {
     let [channels, patterns, shard_channels] = Kind::ALL.map(|kind| {
         let owned = |(name, count): (&Bytes, u64)| (name.clone(), count);
         if takes_all {
-            return census.active(kind).map(owned).collect();
+            // A script cannot list patterns.
+            let may_know = |(name, _): &(&Bytes, u64)| {
+                kind == Kind::Pattern || identity.may_know_channel(name)
+            };
+            return census.active(kind).filter(may_know).map(owned).collect();
         }
         let matching = call.args.iter().skip(3).flat_map(|channel| {
             let message = Publication {

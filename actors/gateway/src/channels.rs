@@ -28,6 +28,11 @@ impl Kind {
 /// The prefix of keyspace event channels.
 pub(crate) const KEY_EVENTS: &[u8] = b"__key";
 
+/// The key in the name of a keyspace channel.
+pub(crate) fn key_of(channel: &[u8]) -> Option<&[u8]> {
+    channel.strip_prefix(b"__keyspace@")?.splitn(2, |byte| *byte == b':').nth(1)
+}
+
 /// A subscription's kind and name.
 pub(crate) type Subject = (Kind, Bytes);
 

@@ -53,6 +53,14 @@ pub(crate) fn is_request(first: &[u8]) -> bool {
     }
 }
 
+/// Returns a request for the node's health without its headers, as the only request of its connection. Others get `None`.
+pub(crate) fn health_check(first: &[u8]) -> Option<BytesMut> {
+    let line = first.split_inclusive(|byte| *byte == b'\n').next()?;
+    let path = line.split(|byte| matches!(byte, b' ' | b'?')).nth(1)?;
+    (is_request(first) && matches!(path, b"/healthz" | b"/readyz"))
+        .then(|| [line, b"Host: localhost\r\nConnection: close\r\n\r\n"].concat()[..].into())
+}
+
 /// A connection that speaks HTTP, with or without TLS. Any thread may read and write it.
 pub struct HttpStream {
     socket: Arc<Socket>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_kvserver::users::{DEFAULT, User, Users};
 
-use crate::{NodeInfo, UsersCopy};
+use crate::{NodeInfo, UsersCopy, channels, cmd::token};
 
 /// The login state of a connection.
 #[derive(Clone, Debug, Default)]
@@ -76,7 +76,8 @@ impl Identity {
     /// Authenticates the connection. Returns `false` if the credentials are wrong.
     pub(crate) fn log_in(&mut self, name: &[u8], password: &[u8], node: &NodeInfo) -> bool {
         let user = node.access.users().get(name).filter(|user| user.knows(password));
-        let Some(user) = user else { return false };
+        let has_expired = token::expiry(name).is_some_and(|at| at <= node.clock_us / 1_000_000);
+        let Some(user) = user.filter(|_| !has_expired) else { return false };
         self.users = Some(node.access.users().clone());
         self.is_uncertain = node.access.users_copy() != UsersCopy::Fresh;
         self.login = Login::Authenticated(Bytes::copy_from_slice(name), user.clone());
@@ -106,6 +107,17 @@ impl Identity {
             Login::Authenticated(name, _) => name.clone(),
             _ => Bytes::from_static(DEFAULT),
         }
+    }
+
+    /// Whether the user may learn that a key exists.
+    pub(crate) fn may_know(&self, key: &[u8]) -> bool {
+        matches!(&self.login, Login::Authenticated(_, user) if user.may_know(key))
+    }
+
+    /// Whether the user may learn a channel's name, which may hold that of a key.
+    pub(crate) fn may_know_channel(&self, name: &[u8]) -> bool {
+        matches!(&self.login, Login::Authenticated(_, user) if user.may_use_channel(name, false))
+            && channels::key_of(name).is_none_or(|key| self.may_know(key))
     }
 
     /// The user's name, if its rights are limited.

@@ -63,6 +63,8 @@ pub struct NodeInfo {
     pub clients_max: u64,
     /// The clients in MONITOR mode.
     pub monitors: BTreeSet<u64>,
+    /// The other machines whose clients have used plaintext. `None` if they cannot, or if the network is private.
+    pub plaintext_clients: Option<BTreeSet<std::net::IpAddr>>,
     /// The process's resource usage.
     pub usage: Usage,
     /// Throughput per second.

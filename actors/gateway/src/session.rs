@@ -3,11 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
-use quorate_kvserver::Database;
+use quorate_kvserver::{Database, users::User};
 
 use crate::access_log::Denial;
-use crate::cmd::gateway_call::Tracking;
 use crate::cmd::transaction_state::{Transaction, WatchList};
+use crate::cmd::{gateway_call::Tracking, traits_of};
 use crate::identity::{AuthStatus, Identity};
 use crate::resp::Protocol;
 use crate::{GatewayCall, Member, NodeInfo};
@@ -128,6 +128,10 @@ impl Outbox {
     }
 }
 
+fn may_monitor(user: &User) -> bool {
+    traits_of(&["MONITOR"]).is_some_and(|it| user.may_read_all(it))
+}
+
 impl Session {
     /// Creates the session of a new connection.
     pub fn new(id: u64, peer: String, local: String, since_us: u64) -> Session {
@@ -175,13 +179,23 @@ impl Session {
             && self.identity.is_anonymous(node.access.users())
     }
 
-    /// Whether the client may stay connected: its user exists and is permitted its subscriptions.
+    /// Whether the client may stay connected: its user exists and is permitted its subscriptions, and MONITOR if it runs that.
     pub(crate) fn may_stay(&mut self, node: &NodeInfo) -> bool {
         match self.identity.auth_status(node) {
             AuthStatus::Unknown => true,
-            AuthStatus::Authenticated(user) => self.subscriptions.are_allowed_to(user),
+            AuthStatus::Authenticated(user) => {
+                self.subscriptions.are_allowed_to(user) && (!self.monitors || may_monitor(user))
+            }
             AuthStatus::Removed => false,
         }
+    }
+
+    /// Authenticates the connection, which ends a MONITOR that the user may not run. Returns `false` if the credentials are wrong.
+    pub(crate) fn log_in(&mut self, name: &[u8], password: &[u8], node: &NodeInfo) -> bool {
+        let is_known = self.identity.log_in(name, password, node);
+        self.monitors &=
+            !is_known || node.access.users().get(name).is_some_and(|user| may_monitor(user));
+        is_known
     }
 
     /// Whether the client must authenticate before it can do anything.
@@ -241,7 +255,7 @@ impl Session {
     }
 
     /// The line of CLIENT INFO. Unmeasured fields are 0.
-    pub(crate) fn describe(&self, node: &NodeInfo) -> String {
+    pub fn describe(&self, node: &NodeInfo) -> String {
         let seconds = |since_us| node.now_us.saturating_sub(since_us) / 1_000_000;
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let listens = |kind| self.subscriptions.len(kind);

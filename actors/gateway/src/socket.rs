@@ -38,6 +38,10 @@ const LINGER: Duration = Duration::from_secs(1);
 const ONLY_TLS: &[u8] =
     b"-ERR this node accepts encrypted connections only: connect with TLS (rediss://, redis-cli --tls)\r\n";
 
+/// The same for a request over HTTP.
+const ONLY_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n\
+    {\"error\": \"this node accepts encrypted connections only: use https://, or the quorate:// URL\"}\n";
+
 /// A read buffer shared by all sockets, so that an idle connection needs none.
 pub(crate) type ReadBuffer = Rc<RefCell<BytesMut>>;
 
@@ -95,8 +99,13 @@ impl Socket {
         self.read_bytes.store(bytes, Relaxed);
     }
 
+    fn needs_tls(&self, encryption: &Encryption) -> bool {
+        let is_exempt = encryption.trusts_loopback && self.peer.ip().to_canonical().is_loopback();
+        encryption.is_required && !is_exempt
+    }
+
     /// Waits for the client's first byte, and performs the handshake if it starts TLS. Returns the
-    /// bytes that follow. Fails on timeout, or if TLS is required and the client does not use it.
+    /// bytes that follow. Fails on timeout.
     async fn begin(
         self: &Arc<Self>,
         encryption: &Encryption,
@@ -104,7 +113,7 @@ impl Socket {
     ) -> io::Result<BytesMut> {
         let mut first = [0];
         // If TLS is optional, a client may stay silent.
-        let silence = if encryption.is_required { deadline } else { Duration::MAX };
+        let silence = if self.needs_tls(encryption) { deadline } else { Duration::MAX };
         let length = timeout(silence, self.stream.tcp()?.peek(&mut first)).await??;
         if length > 0 && first == [FIRST_BYTE] {
             let handshake = self.clone().shake_hands(TlsSession::new(&encryption.tls)?);
@@ -113,10 +122,6 @@ impl Socket {
             // This is the only place that sets it, so it cannot fail.
             let _ = self.encrypted.set(encrypted);
             return Ok(behind);
-        }
-        if length > 0 && encryption.is_required {
-            self.try_write(ONLY_TLS)?;
-            return Err(io::ErrorKind::PermissionDenied.into());
         }
         Ok(BytesMut::new())
     }
@@ -253,7 +258,7 @@ pub(crate) async fn read(
     gateway: ToGateway,
     begin: Option<(Encryption, Duration)>,
 ) {
-    let mut bytes = BytesMut::new();
+    let (mut bytes, mut lacks_tls) = (BytesMut::new(), false);
     if let Some((encryption, deadline)) = begin {
         let begun = tokio::select! {
             biased;
@@ -265,12 +270,25 @@ pub(crate) async fn read(
             linger(&socket).await;
             return gateway(Message::Closed(id));
         };
-        bytes = behind;
+        (bytes, lacks_tls) = (behind, socket.needs_tls(&encryption) && !socket.is_encrypted());
     }
     let mut http = socket.http.as_ref();
     loop {
         let is_undecided = http.is_some() && http::is_undecided(&bytes);
         if !bytes.is_empty() && !is_undecided {
+            if lacks_tls {
+                // Load balancers check the health without TLS.
+                let Some(check) = http.and(http::health_check(&bytes)) else {
+                    let _ = socket.try_write(if http::is_request(&bytes) {
+                        ONLY_HTTPS
+                    } else {
+                        ONLY_TLS
+                    });
+                    linger(&socket).await;
+                    break;
+                };
+                bytes = check;
+            }
             if let Some(sink) = http.take().filter(|_| http::is_request(&bytes)) {
                 // A copy, so that the connection does not keep the shared buffer.
                 let _ = sink.try_send(HttpStream::new(socket.clone(), BytesMut::from(&bytes[..])));

@@ -260,6 +260,9 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                 if self.backlog.is_none() && self.charge_data() {
                     self.deliver(Inbound::CapacityChanged, ctx);
                 }
+                if self.backlog.is_none() && self.driver.core().lacks_barrier() {
+                    self.step(ctx, |core, out| core.find_live_entries(out));
+                }
             }
         }
         self.watch_files(ctx);

@@ -278,6 +278,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             duplicates: self.counts.duplicates,
             waiting: self.waiting() as u64,
             ready: true,
+            has_caught_up: self.has_caught_up(),
             size,
             figures: figures.into_iter().map(|(name, figure)| (name.to_string(), figure)).collect(),
             full: self.is_full,
@@ -720,8 +721,17 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         }
     }
 
+    fn has_caught_up(&self) -> bool {
+        self.leader.is_some() && self.live_from.is_some_and(|from| self.next() >= from)
+    }
+
+    /// Whether the barrier that a new leader has caused may be lost.
+    pub(crate) fn lacks_barrier(&self) -> bool {
+        self.leader.is_some() && self.live_from.is_none()
+    }
+
     /// Requests a read barrier, unless one has completed or is pending.
-    fn find_live_entries(&mut self, out: &mut Out<Self>) {
+    pub(crate) fn find_live_entries(&mut self, out: &mut Out<Self>) {
         if self.live_from.is_none() && self.reads.last_pending_barrier().is_none() {
             let id = self.own.in_flight().id(self.reads.unused_barrier());
             out.send(Outbound::Engine(ToEngine::ReadBarrier { id }));

@@ -106,6 +106,9 @@ pub struct Status {
     pub waiting: u64,
     /// Whether the state has been recovered.
     pub ready: bool,
+    /// Whether it knows a leader, and has applied all that a majority had at some time since its start.
+    #[serde(skip)]
+    pub has_caught_up: bool,
     /// The machine's item count and size in bytes.
     pub size: (u64, u64),
     /// Further machine statistics, by name.

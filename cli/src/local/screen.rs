@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use super::home::Home;
 use super::ports::{Ports, reached};
 use crate::exit::Kind;
-use crate::output::{say, table};
+use crate::output::{say_styled, table};
 
 /// The colours of the node prefixes, used in rotation.
 const COLOURS: [u8; 6] = [36, 33, 35, 32, 34, 31];
@@ -178,7 +178,7 @@ impl Screen {
     fn tell(&self, event: Json, text: impl FnOnce() -> String) {
         let line = if self.json { event.to_string() } else { text() };
         // The nodes keep running even if the output is closed.
-        let _ = say(&line);
+        let _ = say_styled(&line);
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_client::Value;
 use quorate_gateway::cmd::token;
 use quorate_kvserver::{
-    EvictionPolicy,
+    EventClasses, EvictionPolicy,
     backup::Settings,
     users::{CLUSTER_COMMANDS, DEFAULT, Users},
 };
@@ -17,6 +17,8 @@ use crate::{
     output::bytes as shown,
 };
 
+/// What a store shows until a client chooses its events. The same choice by a client means fewer of them.
+const EVENTS_UNSET: &str = "AKE";
 const POLL: Duration = Duration::from_millis(100);
 
 impl Sender {
@@ -73,13 +75,17 @@ impl Sender {
         Ok(())
     }
 
-    /// Restores `maxmemory`, its policy, `cluster-commands` and the limits of scripts.
+    /// Restores the settings of the whole store, except for the number of databases.
     pub(super) fn restore_settings(
         &mut self,
         Settings { users, limit, .. }: &Settings,
     ) -> Result<(), Failure> {
         let (bytes, policy) = (limit.bytes.to_string(), limit.policy.name());
+        let (events, timeout) =
+            (users.event_classes().map(EventClasses::shown), users.idle_s_max().to_string());
         let all = [
+            (EventClasses::SETTING, events.as_deref().unwrap_or(EVENTS_UNSET), EVENTS_UNSET),
+            ("timeout", &timeout, "0"),
             ("maxmemory-policy", policy, EvictionPolicy::default().name()),
             ("maxmemory", &bytes, "0"),
             (CLUSTER_COMMANDS, if users.hides_cluster() { "no" } else { "yes" }, "yes"),
@@ -91,7 +97,9 @@ impl Sender {
         let limits = Vec::from_iter(limits);
         let limits = limits.iter().map(|(name, saved, default)| (*name, &**saved, &**default));
         for (name, saved, default) in
-            all.into_iter().chain(limits).filter(|(_, saved, default)| saved != default)
+            all.into_iter().chain(limits).filter(|(name, saved, default)| {
+                saved != default || *name == EventClasses::SETTING && events.is_some()
+            })
         {
             let Some(Value::Array(pair)) =
                 self.try_to(name, &[b"CONFIG", b"GET", name.as_bytes()])?
@@ -99,7 +107,7 @@ impl Sender {
                 continue;
             };
             match pair.last() {
-                Some(Value::Bytes(own)) if own == saved.as_bytes() => {}
+                Some(Value::Bytes(own)) if own == saved.as_bytes() && saved != default => {}
                 Some(Value::Bytes(own)) if own != default.as_bytes() => {
                     warn(&format!("this cluster keeps its own {name}; the backup has {saved}"));
                 }

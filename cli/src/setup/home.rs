@@ -7,6 +7,7 @@
 //!   DIR/node.toml        the node number and cluster settings, used for all later starts
 //!   DIR/node.toml.peers  the nodes that have joined later
 //!   DIR/url              on the first node: the URL with the password
+//!   DIR/token            on the first node: the URL of the first token
 //!   DIR/certs            the CA
 //!   DIR/data             the node's durable state
 //! ```
@@ -30,6 +31,7 @@ pub(super) const JOINING: &str = "joining.json";
 pub(super) const FOUNDING: &str = "founding.toml";
 pub(super) const CONFIG: &str = "node.toml";
 pub(super) const URL: &str = "url";
+pub(super) const TOKEN: &str = "token";
 const DATA: &str = "data";
 const CERTS: &str = "certs";
 

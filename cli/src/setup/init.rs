@@ -5,29 +5,29 @@
 //! start can found another one.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, IsTerminal};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
-use quorate_node::config::{AuthorityConfig, Engine, NodeConfig, Peer};
+use quorate_node::config::{AuthorityConfig, Engine, NodeConfig, Peer, TlsMode};
 use quorate_protocol::NodeId;
 use quorate_tls::{Authority, Credentials, Fingerprint, Tls};
 use quorate_tools::login;
 use serde_json::{Value as Json, json};
 
 use super::addresses::{Listens, everywhere, known_as, reserve};
-use super::home::{CONFIG, FOUNDING, Home, Readers, URL, disk};
+use super::home::{CONFIG, FOUNDING, Home, Readers, TOKEN, URL, disk};
 use super::service::Service;
 use super::token::{self, LIMIT, ask};
 use super::{Place, join, random, secret};
 use crate::exit::{Done, Failure};
 use crate::node_url::{NodeUrl, Trust};
-use crate::output::say;
+use crate::output::{quoted, say};
 use crate::remote::Client;
-use crate::{clock, node, tcp};
+use crate::{clock, encryption, node, tcp};
 
 /// Nodes dial a silent peer at least once a second.
 const DIALS: Duration = Duration::from_millis(1500);
@@ -66,14 +66,15 @@ pub(crate) fn run(args: &Args) -> Done {
         // A crash may have left it, and it marks the data as disposable.
         home.forget(FOUNDING);
         let mut resumed = join::resume(home, place, None, file)?;
-        let hint = "; `quorate token create` lets further machines join";
+        let hint = ". Restart it with `quorate start`, which never founds a cluster; `quorate token create` lets further machines join";
         resumed.note = resumed.note.map(|note| note + hint);
         return node::serve(resumed, running);
     }
     // An attempt that was interrupted has never served a client.
     home.delete_data()?;
     let founded = found_alone(args, &home, None)?;
-    let note = founded.instructions(&home, running.json);
+    // Any other output of a node is its log.
+    let note = founded.instructions(&home, running.json, io::stdout().is_terminal());
     if running.json {
         let _ = say(&note);
     }
@@ -164,6 +165,8 @@ pub(super) fn first_file(
             false => file.authority = Some(AuthorityConfig::new(ca_key)),
         }
         tls.ca = ca;
+        tls.clients =
+            if encryption::is_plaintext_allowed() { TlsMode::Optional } else { TlsMode::Remote };
     }
     Ok(file)
 }
@@ -244,6 +247,7 @@ pub(super) fn found(
         let token = token::create(node, &own, token::SECONDS)?;
         ask(node, &[b"CONFIG", b"SET", b"requirepass", &password]).map(|_| token)
     })?;
+    home.write(&home.dir.join(TOKEN), format!("{token}\n").as_bytes(), Readers::Operator)?;
     home.save(CONFIG, &file)?;
     home.forget(FOUNDING);
     Ok(Founded { file, ports, urls: [url, token] })
@@ -280,23 +284,40 @@ fn run_privately<T>(
 }
 
 impl Founded {
-    /// Says what to do next.
-    pub(super) fn instructions(&self, home: &Home, json: bool) -> String {
+    /// Says what to do next. Unless it `shows_secrets`, the text only names their files.
+    pub(super) fn instructions(&self, home: &Home, json: bool, shows_secrets: bool) -> String {
         let ([url, token], cluster) = (&self.urls, &self.file.cluster_id);
+        let mut redis = url.clone();
+        redis.trust = Trust::File;
+        let ca = self.file.tls.as_ref().map(|tls| tls.ca.display().to_string()).unwrap_or_default();
         if json {
-            let (url, join) = (url.to_string(), token.to_string());
-            return json!({ "event": "founded", "cluster": cluster, "url": url, "join": join })
+            let [url, join, redis_url] = [url, token, &redis].map(NodeUrl::to_string);
+            return json!({ "event": "founded", "cluster": cluster, "url": url, "join": join, "redis_url": redis_url, "ca": ca })
                 .to_string();
         }
+        let [url_file, token_file] =
+            [URL, TOKEN].map(|name| quoted(&home.dir.join(name).to_string_lossy()));
+        let (with_zone, zone) =
+            if self.file.zone.is_some() { (", with its zone", " --zone ZONE") } else { ("", "") };
+        if !shows_secrets {
+            return format!(
+                "The cluster {cluster} is founded. This output is no terminal, so it has no secrets.\n\n\
+                 Within a day, give the line in {token_file} to this command on each further machine{with_zone}:\n\n  \
+                 quorate join{zone}\n\n\
+                 With this, the commands of quorate reach it. It has the password:\n\n  \
+                 export QUORATE_URL=$(cat {url_file})\n\n\
+                 Redis clients trust {ca}, and connect to:\n\n  {}\n\n\
+                 Later, `quorate start` starts this node again.\n",
+                redis.as_user("default", b"PASSWORD"),
+            );
+        }
         format!(
-            "The cluster {cluster} is founded. Within a day, run this on each further machine{}:\n\n  {}{}{}\n\n\
-             With this, the commands of quorate reach it from any machine. It has the password, as has {}:\n\n  \
-             export QUORATE_URL={}\n",
-            if self.file.zone.is_some() { ", with its zone" } else { "" },
-            if home.owner.is_some() { "sudo " } else { "" },
-            token::line(token),
-            if self.file.zone.is_some() { " --zone ZONE" } else { "" },
-            home.dir.join(URL).display(),
+            "The cluster {cluster} is founded. Within a day, run this on each further machine{with_zone}:\n\n  {}{zone}\n\n\
+             With this, the commands of quorate reach it from any machine. It has the password, as has {url_file}:\n\n  \
+             export QUORATE_URL={}\n\n\
+             Redis clients trust {ca}, and connect to:\n\n  {redis}\n\n\
+             Later, `quorate start` starts this node again.\n",
+            token::line(token, home.owner.is_some()),
             token::quoted(url),
         )
     }

@@ -4,7 +4,7 @@
 //! same ticket and gets the same number.
 
 use std::fs;
-use std::io;
+use std::io::{self, IsTerminal, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::addresses::{Listens, bind, everywhere, known_as, reserve};
 use super::home::{CONFIG, Home, JOINING, Readers, disk};
 use super::service::Service;
-use super::{Place, PreparedNode, random, token};
+use super::{Place, PreparedNode, random, start, token};
 use crate::exit::{Done, Failure, Kind};
 use crate::node_url::{self, NodeUrl, Trust};
 use crate::remote::{Client, RequestError};
@@ -34,13 +34,32 @@ const CONNECT: Duration = Duration::from_secs(2);
 /// `quorate join`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The URL that `quorate init` or `quorate token create` has printed
+    /// The URL that `quorate init` or `quorate token create` has printed [default: read it from standard input, where no other
+    /// user can see it]
     #[arg(value_name = "URL", value_parser = node_url::address)]
-    via: String,
+    via: Option<String>,
     #[command(flatten)]
     place: Place,
     #[command(flatten)]
     pub(crate) running: node::Running,
+}
+
+impl Args {
+    /// Reads the URL from standard input, unless it is an argument.
+    pub(crate) fn read_url(&mut self) -> Done {
+        if self.via.is_none() {
+            if io::stdin().is_terminal() {
+                let _ = write!(io::stderr(), "The URL that `quorate token create` has printed: ");
+            }
+            let line = io::stdin().lines().next().transpose().map_err(Failure::usage)?;
+            let line = line.filter(|line| !line.trim().is_empty());
+            self.via = line
+                .map(|line| node_url::address(line.trim()))
+                .transpose()
+                .map_err(Failure::usage)?;
+        }
+        Ok(())
+    }
 }
 
 /// The content of `joining.json`.
@@ -54,6 +73,7 @@ struct Joining {
 /// Runs `quorate join`.
 pub(crate) fn run(args: &Args) -> Done {
     let Args { via, place, running } = args;
+    let Some(via) = via else { return start::resume(place, running) };
     match Service::of(place)? {
         Some(service) => service.join(place, via, running.json),
         None => node::serve(prepare(Home::take(place)?, place, via, everywhere)?, running),

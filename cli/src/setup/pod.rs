@@ -12,7 +12,7 @@ use std::{env, fs};
 
 use clap::{Args as ClapArgs, Subcommand};
 use quorate_client::Value;
-use quorate_node::config::{Engine, NodeConfig};
+use quorate_node::config::{Engine, NodeConfig, TlsMode};
 use quorate_tools::kubernetes::Pod;
 use quorate_tools::status::ask_local;
 use tokio::signal::unix::{SignalKind, signal};
@@ -126,7 +126,13 @@ fn serve(pod: &Pod, engine: Engine, running: &node::Running) -> Done {
     let saved =
         home.read()?.map_or_else(|| unless_stopped(|| enter(pod, &home, &place, first))?, Ok)?;
     // The volume gives the node its identity, and the chart all other settings.
-    let NodeConfig { cluster_id, node, engine, nodes, zone, .. } = saved;
+    let NodeConfig { cluster_id, node, engine, nodes, zone, tls, .. } = saved;
+    // A cluster of an earlier version keeps its plaintext clients until the chart says otherwise.
+    if let Some((own, saved)) = plain.tls.as_mut().zip(tls)
+        && (own.clients, saved.clients) == (TlsMode::Remote, TlsMode::Prefer)
+    {
+        own.clients = saved.clients;
+    }
     let mut file = NodeConfig { cluster_id, node, engine, nodes, ..plain };
     file.zone = pod.zone().unwrap_or_else(|error| {
         tell(&mut String::new(), format!("the zone stays as it was, since {error}"));

@@ -112,10 +112,18 @@ impl Service {
         }
         let (config, text) = while_stopped(|| {
             let founded = found(&self.home, self.file)?;
-            let text = founded.instructions(&self.home, json);
+            let text = founded.instructions(&self.home, json, true);
             Ok((founded.file, text))
         })?;
         let _ = say(&text);
+        report(&config, json)
+    }
+
+    /// Starts the service, or restarts it if `place` changes its configuration.
+    pub(super) fn start(self, place: &Place, json: bool) -> Done {
+        let before = self.file.clone();
+        let config = join::resume(self.home, place, None, self.file)?.file;
+        systemctl(if config == before { "start" } else { "restart" })?;
         report(&config, json)
     }
 

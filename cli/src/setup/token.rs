@@ -68,7 +68,7 @@ fn answer(Args { what, node, json }: &Args) -> Result<String, Failure> {
         Action::Create { seconds } => {
             let own = texts(ask(node, &[b"MEMBERS", b"URL"])?).pop().unwrap_or_default();
             let url = create(node, &own.parse().map_err(Failure::refused)?, *seconds)?;
-            (json!({ "url": url.to_string(), "seconds": seconds }), line(&url))
+            (json!({ "url": url.to_string(), "seconds": seconds }), line(&url, false))
         }
         Action::List => {
             let (now_s, mut all) = tokens(node)?;
@@ -95,9 +95,9 @@ fn answer(Args { what, node, json }: &Args) -> Result<String, Failure> {
     Ok(if *json { value.to_string() } else { text })
 }
 
-/// The command that joins with a token.
-pub(super) fn line(url: &NodeUrl) -> String {
-    format!("quorate join {}", quoted(url))
+/// The command that joins with a token. `echo` is part of the shell, so no process has the token as an argument.
+pub(super) fn line(url: &NodeUrl, needs_sudo: bool) -> String {
+    format!("echo {} | {}quorate join", quoted(url), if needs_sudo { "sudo " } else { "" })
 }
 
 /// Quotes a URL for a shell, if it has the brackets of an IPv6 address.
@@ -116,6 +116,15 @@ pub(super) fn create(node: &mut Client, url: &NodeUrl, seconds: u64) -> Result<N
     let words = ["ACL", "SETUSER", &name].into_iter().chain(RULES).chain([&*rule]);
     ask(node, &Vec::from_iter(words.map(str::as_bytes)))?;
     Ok(url.as_user(&name, password.as_bytes()))
+}
+
+/// Revokes all tokens.
+pub(crate) fn revoke_all(node: &str) -> Done {
+    let node = &mut Client::connect(node, LIMIT).map_err(failed)?;
+    for (name, _) in tokens(node)?.1 {
+        ask(node, &[b"ACL", b"DELUSER", name.as_bytes()])?;
+    }
+    Ok(())
 }
 
 /// Returns the node's Unix time, and each token with the time at which it expires.

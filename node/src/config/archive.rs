@@ -27,6 +27,9 @@ pub struct ArchiveConfig {
     /// The file with the key that encrypts the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_key: Option<PathBuf>,
+    /// Whether an archive may begin in a bucket without a key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_encryption: bool,
 }
 
 /// A time that is written as a number of days.

@@ -61,6 +61,17 @@ fn in_home(path: PathBuf, home: Option<PathBuf>) -> PathBuf {
     }
 }
 
+/// If the file at `path` was copied or moved with the directory that `init` or `join` made: its former place, and its present one.
+fn former_place(file: &NodeConfig, path: &Path) -> Option<(PathBuf, PathBuf)> {
+    let former =
+        file.dir.parent().filter(|_| file.dir.is_absolute() && file.dir.ends_with("data"))?;
+    let here = fs::canonicalize(path).ok()?.parent()?.to_path_buf();
+    // Otherwise an operator has put only the data elsewhere.
+    let was_whole = former.join("node.toml").exists()
+        || file.tls.as_ref().is_some_and(|tls| tls.ca.starts_with(former.join("certs")));
+    (was_whole && here.join("data").is_dir()).then(|| (former.into(), here))
+}
+
 impl NodeConfig {
     /// Reads and validates a file.
     ///
@@ -78,6 +89,7 @@ impl NodeConfig {
         })?;
         let mut file: NodeConfig = toml::from_str(&text)
             .map_err(|error| ConfigError::Malformed(path.into(), Box::new(error)))?;
+        let moved = former_place(&file, path);
         let NodeConfig { dir, log_file, tls, authority, .. } = &mut file;
         let tls = tls
             .iter_mut()
@@ -85,6 +97,11 @@ impl NodeConfig {
         let authority = authority.iter_mut().map(|authority| &mut authority.key);
         for path in [dir].into_iter().chain(log_file).chain(tls).chain(authority) {
             *path = in_home(std::mem::take(path), std::env::var_os("HOME").map(PathBuf::from));
+            if let Some((former, here)) = &moved
+                && let Ok(rest) = path.strip_prefix(former)
+            {
+                *path = here.join(rest);
+            }
         }
         file.check()?;
         Ok(file)

@@ -33,7 +33,7 @@ use crate::{
     frontend::archive::ArchiveService,
     group::settings::{GROUP, MASTERS, first_stage},
     host::encryption::enrollment,
-    members::{reachable::Reachable, tracker::Members},
+    members::{ca_holders::CaHolders, reachable::Reachable, tracker::Members},
     replicas::{families::ChoiceError, set::Replicas, status},
 };
 
@@ -63,6 +63,7 @@ pub(crate) struct AdminService {
     pub(crate) archive: ArchiveService,
     pub(crate) reachable: Reachable,
     pub(crate) members: Members,
+    pub(crate) ca_holders: Option<CaHolders>,
     /// Serializes joins until the placement actor takes over, because each join counts the nodes
     /// that joined before it.
     pub(crate) join_turn: Rc<Semaphore>,
@@ -192,6 +193,9 @@ impl AdminService {
             && let Some(node) = self.absent_member_at(address)
         {
             return Ok(self.joined(Some(node)));
+        }
+        if let (Manage::Remove(_), Some(holders)) = (call, &self.ca_holders) {
+            holders.enter_members().await;
         }
         let _turn = match call {
             Manage::Join(..) if !self.is_placed() => self.join_turn.acquire().await.ok(),

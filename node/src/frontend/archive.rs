@@ -174,7 +174,7 @@ impl ArchiveService {
                     && group.status.leader.is_some_and(|it| NodeId(it).machine() == me.node)
             };
             let status = self.status();
-            let outcome = match config.setting(status.place.map(|_| status.keep_ms)) {
+            let outcome = match config.setting(status.place.as_ref().map(|_| status.keep_ms)) {
                 Err(error) => MembershipOutcome::Refused(error.to_string()),
                 Ok(_)
                     if !status::collect(&replicas, me)
@@ -182,6 +182,14 @@ impl ArchiveService {
                         .is_some_and(|all| all.iter().any(leads)) =>
                 {
                     continue;
+                }
+                Ok(setting)
+                    if setting.exposes_data(status.place.as_deref()) && !config.no_encryption =>
+                {
+                    MembershipOutcome::Refused(
+                        "an archive in a bucket needs `encryption_key`, or `no_encryption = true`"
+                            .into(),
+                    )
                 }
                 Ok(setting) => self.decide(Some(Box::new(setting)), me).await,
             };

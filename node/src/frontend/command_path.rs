@@ -160,6 +160,8 @@ impl CommandPath {
             ..node_info(&members.peer_directory(), &describe(&settings, &self.reachable))
         };
         info.topology.set_zone(machine.zone);
+        info.plaintext_clients =
+            crate::host::protection::risks_plaintext(&settings).then(Default::default);
         let peers = Peers::new(gateway.clone(), self.transport);
         let others = Sender::from_fn(move |from, (to, message): (Option<NodeId>, ToGateway)| {
             let machines = members.peer_directory().machines().into_iter();

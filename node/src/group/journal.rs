@@ -47,8 +47,8 @@ impl JournalLink for GroupJournal {
     }
 }
 
-/// Forwards a group's feature level reports to `to`. The journal keeps its first format until
-/// the group serves, so an older release can still open a directory whose upgrade has not begun.
+/// Forwards a group's feature level reports to `to`. The journal changes its format only when the level
+/// has risen, so an older release can open the directory until then.
 pub(crate) fn follow_level(
     journal: Mailbox<JournalMessage>,
     to: Sender<FeatureLevel>,
@@ -56,7 +56,9 @@ pub(crate) fn follow_level(
     Sender::from_fn(move |from, level: FeatureLevel| {
         if level.is_served() {
             journal.send(from, JournalMessage::Share);
-            journal.send(from, JournalMessage::Reuse);
+        }
+        if level.rules().aligns_journals() {
+            journal.send(from, JournalMessage::Align);
         }
         to.send(from, level);
     })

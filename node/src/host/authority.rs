@@ -21,6 +21,8 @@ const DELETED: &str =
 const PACKAGED_KEY: &str = "/etc/quorate/certs/ca.key";
 /// The file beside the data directory in which the first node has the URL with the password.
 const URL_FILE: &str = "url";
+/// The file beside that one, with the first token.
+const TOKEN_FILE: &str = "token";
 
 #[derive(Debug, thiserror::Error)]
 enum ChangeError {
@@ -98,16 +100,27 @@ fn saved_url(file: &NodeConfig) -> Option<(PathBuf, String)> {
         .then_some((path, url))
 }
 
-/// Deletes the secrets that the store has given a node. A key elsewhere than `quorate join` puts it may serve others too.
-pub(crate) fn delete_secrets(config: &NodeConfig) {
+/// Whether the CA's key is where `quorate join` puts it. A key elsewhere may serve others too.
+pub(crate) fn has_key_on_its_disk(config: &NodeConfig) -> bool {
     let own = [config.dir.with_file_name("certs").join("ca.key"), PACKAGED_KEY.into()];
+    config.authority.as_ref().is_some_and(|authority| own.contains(&authority.key))
+}
+
+/// Deletes the secrets that the store has given a node.
+pub(crate) fn delete_secrets(config: &NodeConfig) {
     let archive = config.dir.join(ARCHIVE_FILE);
     let mut results = vec![(&archive, fs::remove_file(&archive))];
     let url = saved_url(config);
-    results.extend(url.iter().map(|(path, _)| (path, fs::remove_file(path))));
+    let files = Vec::from_iter(
+        url.iter().flat_map(|(path, _)| [path.clone(), path.with_file_name(TOKEN_FILE)]),
+    );
+    results.extend(files.iter().map(|path| (path, fs::remove_file(path))));
     if let Some(key) = config.authority.as_ref().map(|authority| &authority.key) {
         let other = || Err(io::Error::other("it is not in the node's own directory"));
-        results.push((key, if own.contains(key) { replace(key, DELETED, 0o600) } else { other() }));
+        results.push((
+            key,
+            if has_key_on_its_disk(config) { replace(key, DELETED, 0o600) } else { other() },
+        ));
     }
     for (path, error) in
         results.into_iter().filter_map(|(path, result)| Some((path, result.err()?)))

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_cluster::{CopyCheck, lineage::Lineage};
+use quorate_cluster::{AskGroups, CopyCheck, lineage::Lineage};
 use quorate_persistence::{
-    DataDir, Disk, FileError, FileEvent, FilesMessage, JournalError, Writer, read_atomic,
+    DataDir, Disk, FileError, FileEvent, FilesMessage, JournalError, Writer, place, read_atomic,
     write_atomic,
 };
 use quorate_protocol::{Name, Role};
@@ -14,6 +14,7 @@ use quorate_runtime::Sender;
 use crate::{
     error::NodeError,
     host::{
+        halt,
         resources::{Resources, random},
         threads::Host,
     },
@@ -29,6 +30,7 @@ pub(crate) fn begin_run(disk: &dyn Disk, dir: &DataDir) -> Result<Lineage, NodeE
     let lineage = bytes.map(|bytes| Lineage::from_bytes(&bytes)).transpose();
     let lineage = lineage.map_err(|why| NodeError::content(&path, why))?;
     let lineage = lineage.unwrap_or_default().opened_by(random()?);
+    let lineage = if place::is_copy(dir)? { lineage.copied() } else { lineage };
     let next = match dir.commits(disk) {
         Ok(commits) => lineage.clone().with_run(commits),
         // The journal actor hits the same error and stops the node before it votes.
@@ -44,7 +46,7 @@ pub(crate) fn begin_run(disk: &dyn Disk, dir: &DataDir) -> Result<Lineage, NodeE
 }
 
 /// Connects the links' detection of copied directories to the journal and files actors.
-pub(crate) fn check(resources: &Resources, host: &Host) -> CopyCheck {
+pub(crate) fn check(resources: &Resources, host: &Host, groups: AskGroups) -> CopyCheck {
     let (path, files, node) = (resources.dir.lineage(), host.files.clone(), host.node.clone());
     let me = Name::of_node(node.id(), Role::Cluster);
     // One save at a time: on a slow disk they would pile up.
@@ -71,7 +73,26 @@ pub(crate) fn check(resources: &Resources, host: &Host) -> CopyCheck {
             node.fatal(from, "the other nodes refuse its directory".to_string());
         }
     });
+    let dir = resources.config.dir.clone();
+    let confirmed = Sender::from_fn(move |_, ()| match place::settle(&dir) {
+        Ok(()) => tracing::info!("the other nodes have confirmed the copied directory"),
+        Err(error) => tracing::warn!("the directory is confirmed, but only for this run: {error}"),
+    });
+    let (node, config) = (host.node.clone(), resources.config.clone());
+    let halted = Sender::from_fn(move |from, why| {
+        if let Some(text) = halt::record(&config, why) {
+            node.fatal(from, text);
+        }
+    });
     let journals = host.subscribers.clone();
     let commits = Arc::new(move || journals.commits());
-    CopyCheck { lineage: resources.lineage.clone(), commits, save, expelled }
+    CopyCheck {
+        lineage: resources.lineage.clone(),
+        commits,
+        save,
+        expelled,
+        groups,
+        confirmed,
+        halted,
+    }
 }

@@ -85,10 +85,13 @@ pub(crate) fn start(file: &NodeConfig) -> Result<Option<Encryptions>, NodeError>
     let first = credentials(file, &files).map_err(named)?;
     let tls = Tls::from_credentials(NodeId(file.node), first);
     let tls = tls.map_err(|error| named(error.into()))?;
-    let of = |mode: TlsMode| {
-        Encryption::new(tls.clone(), mode == TlsMode::Require).map_err(|error| named(error.into()))
+    let of = |is_required| {
+        Encryption::new(tls.clone(), is_required).map_err(|error| named(error.into()))
     };
-    let encryptions = Encryptions { clients: of(files.clients)?, nodes: of(files.nodes)? };
+    let trusts_loopback = files.clients == TlsMode::Remote;
+    let clients = of(trusts_loopback || files.clients == TlsMode::Require)?;
+    let clients = Encryption { trusts_loopback, ..clients };
+    let encryptions = Encryptions { clients, nodes: of(files.nodes == TlsMode::Require)? };
     actix_rt::spawn(renew(file.clone(), files, tls));
     Ok(Some(encryptions))
 }

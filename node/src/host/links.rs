@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use quorate_cluster::{
-    Bounds, ClusterHandle, Config as ClusterConfig, Faults, Inboxes, Peer, PeerEvent,
+    AskGroups, Bounds, ClusterHandle, Config as ClusterConfig, Faults, Inboxes, Peer, PeerEvent,
 };
 use quorate_persistence::{FileEvent, FilesMessage, Writer, encode_pins};
 use quorate_protocol::{Member, NodeId, Protocol};
@@ -47,6 +47,7 @@ pub(crate) fn start(
     inboxes: &Inboxes,
     peers: Vec<Peer>,
     peer_events: Sender<(NodeId, bool)>,
+    groups: AskGroups,
 ) -> Result<(), NodeError> {
     let (path, files, late) = (resources.dir.peers(), host.files.clone(), links.clone());
     let save_pins = Sender::from_fn(move |from, members: Vec<Member>| {
@@ -78,7 +79,7 @@ pub(crate) fn start(
         protocol: Protocol::NEWEST,
         pins: resources.pins.clone(),
         save_pins,
-        copy_check: Some(copies::check(resources, host)),
+        copy_check: Some(copies::check(resources, host, groups)),
         inboxes: inboxes.clone(),
         peer_events: vec![peer_events],
         faults: Faults::none(),

@@ -8,6 +8,7 @@ pub(crate) mod copies;
 pub(crate) mod damage;
 pub(crate) mod descriptors;
 pub(crate) mod encryption;
+pub(crate) mod halt;
 pub(crate) mod links;
 pub(crate) mod protection;
 pub(crate) mod resources;

@@ -21,6 +21,26 @@ use crate::{
     published::Publisher,
 };
 
+/// The content of the mark in a cluster whose remote clients have needed TLS from the start.
+const NEEDS_TLS: &[u8] = b"tls";
+
+/// Sets which clients need TLS, unless the configuration says so. Joining nodes inherit that.
+pub(crate) fn choose_client_tls(disk: &dyn Disk, config: &mut NodeConfig) {
+    let mark = read_atomic(disk, &config.dir.join(PROTECTED));
+    let is_new = mark.is_ok_and(|mark| mark.as_deref() == Some(NEEDS_TLS));
+    if let Some(tls) = config.tls.as_mut().filter(|tls| tls.clients == TlsMode::Unset) {
+        tls.clients = if is_new { TlsMode::Remote } else { TlsMode::Prefer };
+    }
+}
+
+/// Whether other machines may use plaintext, although nobody has said that the network is private.
+pub(crate) fn risks_plaintext(config: &NodeConfig) -> bool {
+    let mut ports = [config.listen_resp].into_iter().chain(config.listen_sentinel);
+    ports.any(|port| !port.ip().is_loopback())
+        && config.protected_mode != Some(false)
+        && config.tls.as_ref().is_none_or(|tls| tls.clients == TlsMode::Prefer)
+}
+
 /// Returns whether the directory is marked as protected, and whether it is about to be marked. If
 /// `forms` is set, an empty directory will be marked when it is bootstrapped.
 fn marks(disk: &dyn Disk, config: &NodeConfig, forms: bool) -> Result<(bool, bool), FileError> {
@@ -40,7 +60,12 @@ pub(crate) fn is_protected(
     let (is_marked, forms) = marks(disk, config, forms)?;
     if forms && check(config, config.protected_mode.unwrap_or(true)).is_ok() {
         disk.create_dir_all(&config.dir)?;
-        write_atomic(disk, &config.dir.join(PROTECTED), b"")?;
+        // Clients of a cluster that begins without TLS must be able to move to it later.
+        write_atomic(
+            disk,
+            &config.dir.join(PROTECTED),
+            if config.tls.is_some() { NEEDS_TLS } else { b"" },
+        )?;
     }
     Ok(config.protected_mode.unwrap_or(is_marked || forms))
 }

@@ -27,7 +27,7 @@ use crate::{
         damage::{heal, say},
         descriptors,
         encryption::{self, Encryptions},
-        protection,
+        halt, protection,
     },
     members::peer_directory,
 };
@@ -128,7 +128,6 @@ fn take_directory(
 
 /// Opens everything that `config` names, except the client ports.
 pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, NodeError> {
-    let encryptions = encryption::start(&config)?;
     let (clients_max, note) = descriptors::clients_max(config.clients_max)?;
     if let Some(note) = note {
         tracing::warn!("{note}");
@@ -147,7 +146,10 @@ pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, NodeError> {
     };
     let is_protected = protection::is_protected(disk.as_ref(), &config, expected.initial)?;
     protection::check(&config, is_protected)?;
+    protection::choose_client_tls(disk.as_ref(), &mut config);
+    let encryptions = encryption::start(&config)?;
     let dir = take_directory(&disk, &config.dir, expected)?;
+    halt::check(&config.dir)?;
     let incarnation = Incarnation(dir.identity().incarnation);
     let me = Member { node: NodeId(config.node), incarnation };
     let pins = read_pins(disk.as_ref(), &dir.peers())?;

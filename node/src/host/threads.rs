@@ -19,6 +19,7 @@ use actix_rt::Arbiter;
 use quorate_persistence::{
     ColdTier, Damage, DataDir, FilesActor, FilesMessage, JournalActor, JournalMessage,
     JournalOptions, JournalSubscribers, SAVE_PAUSE, SCRUB_PAUSE, STEP_BYTES, Scrub,
+    disk::PHYSICAL_SECTOR_BYTES,
 };
 use quorate_protocol::{GroupId, Name, Role};
 use quorate_runtime::{Fatal, Limits, Mailbox, Node, PendingActor, Sender};
@@ -33,8 +34,10 @@ use crate::{
 
 /// The size of a journal segment. Creating one stalls commits for a few milliseconds.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
-/// The minimum segment size, however small the log limit is.
-const SEGMENT_BYTES_MIN: u64 = 512;
+/// A segment has room for this many of the smallest blocks, however small the log limit is.
+const SEGMENT_BLOCKS_MIN: u64 = 8;
+/// The smallest block of a journal that does not align them.
+const PACKED_BLOCK_BYTES: u64 = 64;
 /// The `nice` increment of the threads for files and for the debug endpoints.
 #[cfg(target_os = "linux")]
 const BACKGROUND_NICE: i32 = 5;
@@ -125,11 +128,15 @@ fn journal(
 ) -> Result<(Arbiter, Mailbox<JournalMessage>), NodeError> {
     let (disk, node) = (resources.disk.clone(), node.clone());
     let seed = random()?;
-    let segment_bytes =
-        (resources.config.log_bytes_max / 4).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES);
+    let log_bytes_max = resources.config.log_bytes_max;
+    // A log that is smaller than a physical sector cannot give one to each commit.
+    let may_align = log_bytes_max >= PHYSICAL_SECTOR_BYTES
+        && resources.config.feature_level_max.is_none_or(|it| it.rules().aligns_journals());
+    let block_bytes = if may_align { PHYSICAL_SECTOR_BYTES } else { PACKED_BLOCK_BYTES };
+    let segment_bytes = (log_bytes_max / 4).clamp(SEGMENT_BLOCKS_MIN * block_bytes, SEGMENT_BYTES);
     // Zero-filling makes syncs cheaper but uses disk space.
     let zero_fill = segment_bytes >= ZERO_FILL_BYTES;
-    let options = JournalOptions { segment_bytes, zero_fill, seed };
+    let options = JournalOptions { segment_bytes, zero_fill, may_align, seed };
     let dir = resources.config.dir.clone();
     on_thread(move || {
         let pending =

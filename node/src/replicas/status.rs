@@ -1,7 +1,11 @@
 //! Collects the status of all replicas that a node serves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use quorate_cluster::AskGroups;
 use quorate_dashboard::{GroupStatus, Members, MovingShard, Shards};
 use quorate_kvserver::{Command, Phase, Reply, View};
 use quorate_protocol::{Configuration, GroupId, Name, NodeId};
@@ -52,6 +56,19 @@ pub(crate) fn collect(
 pub(crate) fn request(replicas: &Replicas, me: Name, reply: Sender<Vec<GroupStatus>>) {
     let status = collect(replicas, me);
     tokio::spawn(async move { status.await.map(|groups| reply.send(me, groups)) });
+}
+
+/// Returns what tells a copied directory which groups have gone on without it. A group of two cannot.
+pub(crate) fn ask_groups(replicas: Replicas, me: Name) -> AskGroups {
+    Arc::new(move || {
+        let status = collect(&replicas, me);
+        Box::pin(async move {
+            let can_go_on =
+                |it: &GroupStatus| it.members.as_ref().is_none_or(|it| it.voters.len() > 2);
+            let groups = status.await?.into_iter().filter(can_go_on);
+            Some(groups.map(|it| (GroupId(it.group), it.status.has_caught_up)).collect())
+        })
+    })
 }
 
 fn members((me, now): (Option<NodeId>, Configuration), majority: bool) -> Option<Members> {

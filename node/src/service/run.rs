@@ -163,7 +163,9 @@ fn begin<M: ReplicatedMachine>(
         memberships.iter().for_each(|membership| membership.send(from, event));
     });
     let peers = peer_directory.peers();
-    links::start(resources, (host, None), &links, &inboxes, peers, peer_events)?;
+    // A copied directory then waits for all members.
+    let groups: quorate_cluster::AskGroups = Arc::new(|| Box::pin(async { Some(vec![]) }));
+    links::start(resources, (host, None), &links, &inboxes, peers, peer_events, groups)?;
     Ok(replica)
 }
 

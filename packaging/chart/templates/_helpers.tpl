@@ -26,6 +26,10 @@ region = {{ quote . }}
 {{- end }}
 {{- if .encrypted }}
 encryption_key = "/etc/quorate/archive/key"
+{{- else if .noEncryption }}
+no_encryption = true
+{{- else if $.Release.IsInstall }}
+{{- fail "an archive needs archive.encrypted=true, or archive.noEncryption=true" }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -87,6 +87,9 @@ spec:
               valueFrom: { secretKeyRef: { name: {{ required "archive.existingSecret is needed" $.Values.archive.existingSecret | quote }}, key: {{ . }} } }
             {{- end }}
             {{- end }}
+            {{- if .Values.allowPlaintext }}
+            - { name: QUORATE_ALLOW_PLAINTEXT, value: "1" }
+            {{- end }}
             - name: QUORATE_SETTINGS
               value: {{ include "quorate.settings" . | quote }}
           ports:

@@ -24,9 +24,6 @@ static ZEROS: [u8; 4096] = [0; 4096];
 /// Blocks up to this size on average count as medium.
 const MEDIUM_BLOCK_BYTES: u64 = 32 * 1024;
 
-/// Segments are sealed only if their payloads have this size on average. Tinier ones would fill the disk with padding.
-const SEALED_PAYLOAD_BYTES: u64 = 256;
-
 /// After this many small blocks in a row, a segment that began without zeros gets them.
 const SMALL_RUN: usize = 32;
 
@@ -94,23 +91,8 @@ impl Journal {
         self.options.zero_fill && self.segments.back().is_none_or(pays)
     }
 
-    /// Whether the next segment has sealed sectors, judging by the blocks of the last one. Without them, each block writes
-    /// the last page again, which only large ones can afford.
-    fn wants_seals(&self) -> bool {
-        let has_file = self.wants_zeros() || !self.kept.is_empty();
-        let pays = |last: &Segment| {
-            last.payload >= self.blocks_of(last) * SEALED_PAYLOAD_BYTES
-                && (has_file || self.is_medium(last))
-        };
-        self.may_reuse && self.segments.back().is_none_or(pays)
-    }
-
     fn is_medium(&self, last: &Segment) -> bool {
-        last.live <= self.blocks_of(last) * MEDIUM_BLOCK_BYTES
-    }
-
-    fn blocks_of(&self, last: &Segment) -> u64 {
-        self.sequence_next.saturating_sub(last.first_sequence)
+        last.live <= self.sequence_next.saturating_sub(last.first_sequence) * MEDIUM_BLOCK_BYTES
     }
 
     fn fill_spare(&mut self, bytes_max: usize) -> Result<(), DiskError> {
@@ -137,9 +119,9 @@ impl Journal {
         // For large blocks, zero-filling saves little and takes as long as the blocks themselves.
         // Each new segment also costs several syncs.
         let is_bulk = self.options.zero_fill && payload > BULK_BYTES;
-        let format = if !is_bulk && self.wants_seals() { Format::Sealed } else { Format::Plain };
+        let format = self.format;
         let is_filled = !is_bulk && self.wants_zeros();
-        if format == Format::Plain {
+        if is_bulk {
             self.free_kept()?;
         }
         let bytes_min = format.first_block() + format.block_bytes(payload);
@@ -176,7 +158,7 @@ impl Journal {
         };
         self.begins_short = false;
         let mut segment = Segment::new(first_sequence, len);
-        segment.is_reusable = format == Format::Sealed;
+        segment.is_reusable = format == Format::Aligned && self.options.zero_fill;
         self.segments.push_back(segment);
         self.current = Some(Current { file, header, end, capacity, small_run: 0 });
         if !is_planted(Bug::SegmentNameNotSynced) {
@@ -198,7 +180,7 @@ impl Journal {
             Some(Spare { file, filled }) => (file, filled),
             None => (self.disk.create_temp(&self.dir)?, HEADER_BYTES),
         };
-        header.write(file.as_mut(), 0, &header.encode())?;
+        header.write_header(file.as_mut())?;
         if let Some(end) = zeros_until {
             write_zeros(file.as_mut(), filled.max(header.format.first_block()), end)?;
         }

@@ -9,7 +9,7 @@ use super::{
     error::JournalError,
     reuse::is_kept,
     scan::{SegmentScan, scan},
-    segment::{segment_name, sequence_of},
+    segment::{is_aligned, segment_name, sequence_of},
 };
 
 impl Journal {
@@ -28,7 +28,10 @@ impl Journal {
                 return Err(JournalError::Corrupt { file, offset: 0, what });
             }
             let below = firsts.get(index + 1).copied();
-            let content = self.disk.read(&file)?;
+            let mut content = self.disk.read(&file)?;
+            if below.is_none() && is_aligned(&content) {
+                content = self.read_durable(&file)?;
+            }
             let scanned = scan(&file, &content, *first, below, Some(&mut records))?;
             if below.is_none() {
                 self.settle(&file, &scanned, &content)?;
@@ -50,9 +53,17 @@ impl Journal {
         Ok(records)
     }
 
-    /// Makes the last segment durable as it was read, without its torn tail. This requires a
-    /// rewrite: data that a previous process failed to sync may be readable but not on disk, and
-    /// another sync would skip it (DISK-4).
+    /// Data that a previous process failed to sync may be readable but not on disk, and another sync would skip it (DISK-4).
+    fn read_durable(&mut self, file: &Path) -> Result<Vec<u8>, JournalError> {
+        let mut handle = self.disk.open_existing(file)?;
+        handle.sync_data()?;
+        self.counts.syncs += 1;
+        handle.drop_cache()?;
+        Ok(self.disk.read(file)?)
+    }
+
+    /// Makes the last segment durable as it was read, without its torn tail. One of an older format was read from the cache,
+    /// and so is written again.
     fn settle(
         &mut self,
         file: &Path,
@@ -68,7 +79,9 @@ impl Journal {
             );
             handle.truncate(scanned.end)?;
         }
-        handle.write_at(0, &read[..scanned.end as usize])?;
+        if !is_aligned(read) {
+            handle.write_at(0, &read[..scanned.end as usize])?;
+        }
         handle.sync_data()?;
         self.counts.syncs += 1;
         Ok(())

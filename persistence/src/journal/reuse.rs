@@ -29,12 +29,6 @@ pub(crate) fn is_kept(name: &str) -> bool {
 }
 
 impl Journal {
-    /// Lets a journal with zero-filling write segments of format 2, and use their files again. Older versions cannot read
-    /// them.
-    pub fn allow_reuse(&mut self) {
-        self.may_reuse = self.options.zero_fill;
-    }
-
     /// Returns the size of the files that are kept for reuse.
     pub fn kept_bytes(&self) -> u64 {
         self.kept.iter().map(|kept| kept.len).sum()
@@ -106,7 +100,7 @@ impl Journal {
         file: &mut dyn DiskFile,
         header: SegmentHeader,
     ) -> Result<(), DiskError> {
-        header.write(file, 0, &header.encode())?;
+        header.write_header(file)?;
         self.counts.syncs += 1;
         if !is_planted(Bug::ReusedBeforeSync) {
             file.sync_data()?;

@@ -21,8 +21,6 @@ pub(super) struct Segment {
     pub(super) live: u64,
     /// The part of `live` that is in small blocks.
     small: u64,
-    /// The part of `live` that is payload.
-    pub(super) payload: u64,
     /// Highest mark of any record in it.
     pub(super) mark: u64,
     /// Whether this process has made the file, and it holds only zeros and sealed sectors (JOURNAL-6).
@@ -32,12 +30,11 @@ pub(super) struct Segment {
 impl Segment {
     /// Describes a file of `len` bytes without blocks.
     pub(super) fn new(first_sequence: u64, len: u64) -> Segment {
-        Segment { first_sequence, len, live: 0, small: 0, payload: 0, mark: 0, is_reusable: false }
+        Segment { first_sequence, len, live: 0, small: 0, mark: 0, is_reusable: false }
     }
 
-    pub(super) fn count_block(&mut self, bytes: usize, payload: usize) {
+    pub(super) fn count_block(&mut self, bytes: usize) {
         self.live += bytes as u64;
-        self.payload += payload as u64;
         self.small += if bytes <= SMALL_BLOCK_BYTES { bytes as u64 } else { 0 };
     }
 
@@ -84,7 +81,7 @@ pub(super) fn scan(
     })?;
     let (format, content) = (header.format, &*header.content(bytes));
     let corrupt = |offset, what| corrupt_at(format.in_file(offset), what);
-    if !content.starts_with(&bytes[..HEADER_BYTES]) {
+    if !content.starts_with(&bytes[..HEADER_BYTES]) || content.len() < format.unit() {
         return Err(damaged_header());
     }
     if header.first_sequence != first_sequence {
@@ -110,7 +107,7 @@ pub(super) fn scan(
                     }
                     segment.mark = mark.max(segment.mark);
                 }
-                segment.count_block(format.in_file(end - offset), payload.len());
+                segment.count_block(format.in_file(end - offset));
                 (offset, sequence) = (end, sequence + 1);
             }
             BlockScan::End => break false,

@@ -12,9 +12,9 @@
 //! never see. A block header's checksum also covers its offset. Client data, even a copy of a
 //! journal, is therefore never mistaken for blocks. A body's checksum includes its padding.
 //!
-//! In format 1, the file holds these bytes as they are. In format 2, they are the content of its
-//! [sealed sectors](super::sectors), and the header and each block are padded to whole sectors. A
-//! sector that the segment has not written then reads as zeros, whatever the file holds there.
+//! In format 1, the file holds these bytes as they are. In formats 2 and 3, they are the content of its
+//! [sealed sectors](super::sectors). A sector that the segment has not written then reads as zeros, whatever the file holds
+//! there. The header and each block are padded to 512 bytes of the file in format 2, and to 4 KiB in format 3.
 //!
 //! # Torn or damaged
 //! A block is written only over zeros or past the end of the file. An interrupted write therefore
@@ -34,13 +34,13 @@ use crc32fast::Hasher;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::sectors;
-use crate::disk::{DiskError, DiskFile, SECTOR_BYTES};
+use crate::disk::{DiskError, DiskFile, PHYSICAL_SECTOR_BYTES, SECTOR_BYTES};
 
 /// Maximum size of one commit's records, including frames: 1 GiB.
 pub const COMMIT_BYTES_MAX: usize = 1 << 30;
 
 /// The newest format that this version reads.
-pub(crate) const FORMAT: u32 = Format::Sealed as u32;
+pub(crate) const FORMAT: u32 = Format::Aligned as u32;
 /// The size of a segment header and of a block header.
 pub(crate) const HEADER_BYTES: usize = 32;
 /// The size of a record header.
@@ -51,11 +51,17 @@ const BLOCK_MAGIC: [u8; 4] = *b"QRJB";
 const HEADER_END: [u8; 4] = *b"End.";
 const BODY_END: u8 = b'.';
 
+/// The physical sectors of one write. A longer block takes several, so that its sealed copy stays small.
+const WRITE_SECTORS_MAX: usize = 256;
+
 /// How a segment's content lies in its file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
+    /// Written while the last release must be able to open the journal.
     Plain = 1,
+    /// Only read.
     Sealed = 2,
+    Aligned = 3,
 }
 
 impl Format {
@@ -64,6 +70,9 @@ impl Format {
         match self {
             Format::Plain => HEADER_BYTES,
             Format::Sealed => sectors::CONTENT_BYTES,
+            Format::Aligned => {
+                sectors::CONTENT_BYTES * (PHYSICAL_SECTOR_BYTES / SECTOR_BYTES) as usize
+            }
         }
     }
 
@@ -71,7 +80,7 @@ impl Format {
     fn sector(self) -> usize {
         match self {
             Format::Plain => SECTOR_BYTES as usize,
-            Format::Sealed => sectors::CONTENT_BYTES,
+            Format::Sealed | Format::Aligned => sectors::CONTENT_BYTES,
         }
     }
 
@@ -143,7 +152,8 @@ impl SegmentHeader {
     pub(crate) fn decode(segment: &[u8]) -> Result<SegmentHeader, BadHeader> {
         let bytes = segment.get(..HEADER_BYTES).ok_or(BadHeader::Damaged)?;
         let number = u32_at(bytes, 4);
-        let format = if number == Format::Sealed as u32 { Format::Sealed } else { Format::Plain };
+        let format = [Format::Sealed, Format::Aligned].into_iter().find(|it| *it as u32 == number);
+        let format = format.unwrap_or(Format::Plain);
         let (salt, first_sequence) = (u64_at(bytes, 8), u64_at(bytes, 16));
         let header = SegmentHeader { format, salt, first_sequence };
         // All formats keep the checksum at this offset, so damage is not mistaken for a newer
@@ -160,25 +170,38 @@ impl SegmentHeader {
     pub(crate) fn content<'a>(&self, file: &'a [u8]) -> Cow<'a, [u8]> {
         match self.format {
             Format::Plain => file.into(),
-            Format::Sealed => sectors::unseal(file, self.first_sequence).into(),
+            Format::Sealed | Format::Aligned => sectors::unseal(file, self.first_sequence).into(),
         }
     }
 
-    /// Writes the header or a block to this segment's file, at `offset` of the file.
+    /// Writes a block to this segment's file, at `offset` of the file.
     pub(crate) fn write(
         &self,
         file: &mut dyn DiskFile,
         offset: usize,
         content: &[u8],
     ) -> Result<(), DiskError> {
-        match self.format {
-            Format::Plain => file.write_at(offset as u64, content),
-            Format::Sealed => {
-                let offset = offset as u64;
-                assert!(offset.is_multiple_of(SECTOR_BYTES), "DISK-7: {offset} is within a sector");
-                file.write_sectors(offset, &sectors::seal(content, self.first_sequence))
-            }
+        if self.format == Format::Plain {
+            return file.write_at(offset as u64, content);
         }
+        let (mut offset, unit) = (offset as u64, self.format.unit());
+        assert!(
+            offset.is_multiple_of(PHYSICAL_SECTOR_BYTES),
+            "JOURNAL-7: {offset} is within a sector"
+        );
+        for part in content.chunks(WRITE_SECTORS_MAX * unit) {
+            let sectors = sectors::seal(part, self.first_sequence);
+            file.write_sectors(offset, &sectors)?;
+            offset += sectors.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Writes the header, and pads it to the first block.
+    pub(crate) fn write_header(&self, file: &mut dyn DiskFile) -> Result<(), DiskError> {
+        let mut content = self.encode().to_vec();
+        content.resize(self.format.unit(), 0);
+        self.write(file, 0, &content)
     }
 }
 
@@ -328,6 +351,11 @@ pub(crate) fn segment_name(first_sequence: u64) -> String {
     format!("{first_sequence:020}.seg")
 }
 
+/// Whether the segment in `file` has format 3.
+pub(crate) fn is_aligned(file: &[u8]) -> bool {
+    SegmentHeader::decode(file).is_ok_and(|header| header.format == Format::Aligned)
+}
+
 /// Parses the first sequence number from a segment's name. Returns `None` for any other file.
 pub(crate) fn sequence_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".seg")?;
@@ -397,11 +425,11 @@ mod tests {
         let header = SegmentHeader { first_sequence: 5, ..OF };
         let mut bytes = header.encode();
         assert_eq!(SegmentHeader::decode(&bytes), Ok(header));
-        bytes[4] = 3;
+        bytes[4] = 4;
         assert_eq!(SegmentHeader::decode(&bytes), Err(BadHeader::Damaged));
         let crc = crc32fast::hash(&bytes[..24]);
         bytes[24..28].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(SegmentHeader::decode(&bytes), Err(BadHeader::Newer(3)));
+        assert_eq!(SegmentHeader::decode(&bytes), Err(BadHeader::Newer(4)));
         assert_eq!(SegmentHeader::decode(&bytes[..9]), Err(BadHeader::Damaged));
         bytes[4..20].fill(0xff);
         assert_eq!(SegmentHeader::decode(&bytes), Err(BadHeader::Damaged));

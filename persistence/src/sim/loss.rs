@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rand::RngExt;
 
 use super::{Power, SimDisk, State};
-use crate::disk::SECTOR_BYTES;
+use crate::disk::{PHYSICAL_SECTOR_BYTES, SECTOR_BYTES};
 
 #[derive(Clone)]
 pub(super) enum Change {
@@ -53,6 +53,14 @@ impl Change {
             from = to;
         }
     }
+
+    /// Zeroes those physical sectors under a write that `is_lost` chooses, with all that they held before.
+    fn destroy(&self, content: &mut [u8], mut is_lost: impl FnMut() -> bool) {
+        let Change::Write { offset, bytes } = self else { return };
+        let size = PHYSICAL_SECTOR_BYTES as usize;
+        let sectors = content.chunks_mut(size).take((offset + bytes.len()).div_ceil(size));
+        sectors.skip(offset / size).filter(|_| is_lost()).for_each(|sector| sector.fill(0));
+    }
 }
 
 impl NameChange {
@@ -82,7 +90,7 @@ impl NameChange {
 impl State {
     /// Randomly keeps, tears or drops each unsynced change.
     pub(super) fn lose_unsynced(&mut self) {
-        let State { rng, inodes, dirs, .. } = self;
+        let State { rng, inodes, dirs, has_large_sectors, .. } = self;
         // Some crashes lose all unsynced changes and some lose none, but most lose a random part.
         let odds = [0.0, 1.0, 0.5, 0.5, 0.8, 0.2][rng.random_range(0..6)];
         for inode in inodes.values_mut() {
@@ -91,6 +99,9 @@ impl State {
                     true if rng.random_bool(odds) => change.apply(&mut inode.durable),
                     true => {}
                     false => change.apply_torn(&mut inode.durable, || rng.random_bool(odds)),
+                }
+                if *has_large_sectors && rng.random_bool(0.5) {
+                    change.destroy(&mut inode.durable, || rng.random_bool(0.5));
                 }
             }
         }

@@ -20,7 +20,8 @@ use crate::segments;
 
 const GROUP: GroupId = GroupId(1);
 /// Each segment holds about three records.
-const OPTIONS: JournalOptions = JournalOptions { segment_bytes: 700, zero_fill: false, seed: 3 };
+const OPTIONS: JournalOptions =
+    JournalOptions { segment_bytes: 700, zero_fill: false, may_align: false, seed: 3 };
 
 fn journal(group: GroupId) -> PathBuf {
     Path::new("/data/groups").join(group.to_string())

@@ -204,7 +204,7 @@ fn newer_journal_format_gets_a_specific_error() {
     content[24..28].copy_from_slice(&crc.to_le_bytes());
     disk.plant(&file, &content);
     let error = open(&disk).unwrap_err();
-    assert!(matches!(error, JournalError::NewerFormat { found: 9, known: 2, .. }));
+    assert!(matches!(error, JournalError::NewerFormat { found: 9, known: 3, .. }));
     assert!(error.to_string().contains("journal format 9"), "{error}");
 }
 

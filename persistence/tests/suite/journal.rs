@@ -230,7 +230,7 @@ fn record_larger_than_a_segment_gets_its_own_segment() {
         commit(&mut journal, b"small", 3).unwrap();
         assert_eq!(segments(&disk).len(), 3);
         let len = disk.peek(&segments(&disk)[1]).unwrap().len();
-        assert!(len <= if options == REUSED { 21 * 512 } else { 10_000 + 128 }, "{len}");
+        assert!(len <= if options == REUSED { 4 * 4096 } else { 10_000 + 128 }, "{len}");
         let (_, records) = open_with(&disk, options).unwrap();
         let hard = &b"hard"[..];
         assert_eq!(records, [hard, b"small", hard, &large, hard, b"small"]);

@@ -19,7 +19,7 @@ use tokio::task::LocalSet;
 pub(crate) const HOME: &str = "/data";
 /// Each segment holds about six records.
 pub(crate) const OPTIONS: JournalOptions =
-    JournalOptions { segment_bytes: 1024, zero_fill: false, seed: 3 };
+    JournalOptions { segment_bytes: 1024, zero_fill: false, may_align: false, seed: 3 };
 
 /// Opens the data directory, as a node does when it starts.
 pub(crate) fn data_dir(disk: &SimDisk) -> DataDir {
@@ -92,8 +92,8 @@ impl Journals {
         }
     }
 
-    pub(crate) fn allow_reuse(&self) {
-        self.actor.send(self.actor.name(), JournalMessage::Reuse);
+    pub(crate) fn align(&self) {
+        self.actor.send(self.actor.name(), JournalMessage::Align);
     }
 
     pub(crate) fn open(&self, group: u32) {

@@ -26,10 +26,12 @@ use bytes::Bytes;
 use quorate_persistence::{Journal, JournalError, JournalOptions, SimDisk};
 
 /// Small segments, so that a short script fills many.
-const OPTIONS: JournalOptions = JournalOptions { segment_bytes: 2048, zero_fill: false, seed: 9 };
+const OPTIONS: JournalOptions =
+    JournalOptions { segment_bytes: 2048, zero_fill: false, may_align: false, seed: 9 };
 const ZERO_FILLED: JournalOptions = JournalOptions { zero_fill: true, ..OPTIONS };
-/// With these options, `open_with` allows the reuse of files.
-const REUSED: JournalOptions = JournalOptions { segment_bytes: 4096, ..ZERO_FILLED };
+/// Format 3, whose files are reused. A segment has its header and three small blocks.
+const REUSED: JournalOptions =
+    JournalOptions { segment_bytes: 4 * 4096, may_align: true, ..ZERO_FILLED };
 
 fn dir() -> &'static Path {
     Path::new("/data/journal")
@@ -40,9 +42,7 @@ fn open_with(
     options: JournalOptions,
 ) -> Result<(Journal, Vec<Bytes>), JournalError> {
     let (mut journal, records) = Journal::open(Arc::new(disk.clone()), dir(), options)?;
-    if options == REUSED {
-        journal.allow_reuse();
-    }
+    journal.align();
     Ok((journal, records))
 }
 

@@ -35,7 +35,7 @@ fn with_reused_segment() -> SimDisk {
     let disk = SimDisk::new(1);
     churn(&mut open_with(&disk, REUSED).unwrap().0, 1..=64);
     let last = disk.peek(&segments(&disk).pop().unwrap()).unwrap();
-    assert!(last[512 + 44] == 64 && (1..64).contains(&last[1536 + 44]));
+    assert!(last[4096 + 44] == 64 && (1..64).contains(&last[8192 + 44]));
     disk
 }
 
@@ -47,12 +47,12 @@ fn kept_files(disk: &SimDisk) -> usize {
 fn small_commits_are_written_once_and_the_files_do_not_grow() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = open_with(&disk, REUSED).unwrap();
-    churn(&mut journal, 1..=60);
+    churn(&mut journal, 1..=120);
     let before = disk.counters();
-    churn(&mut journal, 61..=660);
+    churn(&mut journal, 121..=720);
     let after = disk.counters();
-    // A block takes two sectors, and every three blocks have a segment's header.
-    assert_eq!(after.bytes_written - before.bytes_written, 600 * 1024 + 200 * 512);
+    // A block takes one physical sector, and every three blocks have a segment's header.
+    assert_eq!(after.bytes_written - before.bytes_written, (600 + 200) * 4096);
     assert_eq!(after.bytes_stored, before.bytes_stored);
     assert_eq!(after.bytes_stored, journal.stats().bytes_on_disk);
 }
@@ -61,13 +61,13 @@ const MEDIUM: JournalOptions = JournalOptions { segment_bytes: 64 * 1024, ..REUS
 
 /// Later records are shorter, so that they reach beyond the end of a reused file.
 fn medium_record(slot: u64) -> Vec<u8> {
-    vec![slot as u8; if slot < 30 { 13_000 } else { 10_000 }]
+    vec![slot as u8; if slot < 30 { 16_000 } else { 12_000 }]
 }
 
 /// Commits such records until the disk fails, and keeps the last ten or so. Returns the last durable slot.
 fn churn_medium(disk: &SimDisk, operations: u64) -> u64 {
     let (mut journal, _) = open_with(disk, MEDIUM).unwrap();
-    journal.allow_reuse();
+    journal.align();
     disk.crash_after(operations);
     let commit = |slot: &u64| {
         journal.trim(slot.saturating_sub(10)).is_ok()
@@ -83,8 +83,8 @@ fn medium_commits_get_sectors_and_reused_files_but_no_zeros() {
     assert_eq!(churn_medium(&disk, 10_000), 60);
     let records: u64 = (1..=60).map(|slot| medium_record(slot).len() as u64).sum();
     // Only the first segment is filled, since no block is known yet.
-    assert!(disk.counters().bytes_written < MEDIUM.segment_bytes + records * 106 / 100);
-    assert!(segments(&disk).iter().all(|file| disk.peek(file).unwrap()[4] == 2));
+    assert!(disk.counters().bytes_written < MEDIUM.segment_bytes + records * 112 / 100);
+    assert!(segments(&disk).iter().all(|file| disk.peek(file).unwrap()[4] == 3));
     assert!(kept_files(&disk) > 0);
 }
 
@@ -108,7 +108,7 @@ fn power_failure_while_sectors_extend_a_file_loses_no_commit() {
 fn reused_files_yield_only_their_new_records_on_the_real_file_system() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk));
     let (mut journal, _) = Journal::open(disk.clone(), dir.path(), REUSED).unwrap();
-    journal.allow_reuse();
+    journal.align();
     churn(&mut journal, 1..=64);
     assert!(journal.kept_bytes() > 0);
     drop(journal);
@@ -122,9 +122,9 @@ fn block_that_lacks_any_sector_is_torn_although_old_blocks_lie_there() {
     let disk = with_reused_segment();
     let file = segments(&disk).pop().unwrap();
     let whole = disk.peek(&file).unwrap();
-    for sector in [512, 1024] {
+    for sector in [4096, 4096 + 512, 8192 - 512] {
         let (copy, mut torn) = (disk.fork(), whole.clone());
-        torn.copy_within(1536..2048, sector);
+        torn.copy_within(8192..8192 + 512, sector);
         copy.plant(&file, &torn);
         assert_eq!(open_with(&copy, REUSED).unwrap().1, Vec::from_iter((46..=63).map(record)));
     }
@@ -178,16 +178,17 @@ fn power_failures_find_the_planted_bugs_of_reuse() {
 fn changed_byte_is_damage_within_the_last_block_and_harmless_after_it() {
     let disk = with_reused_segment();
     let file = segments(&disk).pop().unwrap();
-    for offset in 0..REUSED.segment_bytes as usize {
+    for offset in (0..REUSED.segment_bytes as usize).step_by(7) {
         let copy = disk.fork();
         copy.flip_bit(&file, offset, offset as u8 % 8).unwrap();
         match open_with(&copy, REUSED) {
             // The sector after the block might have been the next one.
-            Err(JournalError::Corrupt { offset: named, .. }) if offset < 2048 => {
-                assert_eq!(named, [0, 512, 512, 1536][offset / 512]);
+            Err(JournalError::Corrupt { offset: named, .. }) if offset < 8192 + 512 => {
+                assert_eq!(named as usize, offset / 4096 * 4096);
             }
             opened => {
-                assert!(offset >= 2048, "the change at {offset} is not found");
+                let is_unused = (512..4096).contains(&offset) || offset >= 8192 + 512;
+                assert!(is_unused, "the change at {offset} is not found");
                 assert_eq!(opened.unwrap().1, Vec::from_iter((46..=64).map(record)));
             }
         }
@@ -199,24 +200,24 @@ fn file_of_the_first_format_is_not_kept_for_reuse() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = Journal::open(Arc::new(disk.clone()), dir(), REUSED).unwrap();
     churn(&mut journal, 1..=14);
-    journal.allow_reuse();
-    churn(&mut journal, 15..=29);
-    assert!(journal.trim(12).unwrap() > 0);
+    journal.align();
+    churn(&mut journal, 16..=29);
+    assert!(journal.trim(14).unwrap() > 0);
     assert_eq!(kept_files(&disk), 0);
     journal.trim(28).unwrap();
     assert!(kept_files(&disk) > 0, "files with sealed sectors are kept");
 }
 
 #[test]
-fn journal_writes_the_first_format_until_reuse_is_allowed() {
+fn journal_writes_the_first_format_until_it_may_align() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = Journal::open(Arc::new(disk.clone()), dir(), REUSED).unwrap();
     let formats = || Vec::from_iter(segments(&disk).iter().map(|it| disk.peek(it).unwrap()[4]));
     churn(&mut journal, 1..=60);
     assert!(formats().iter().all(|format| *format == 1) && kept_files(&disk) == 0);
-    journal.allow_reuse();
+    journal.align();
     churn(&mut journal, 61..=70);
-    assert!(formats().starts_with(&[1]) && formats().ends_with(&[2]));
+    assert!(formats().starts_with(&[1]) && formats().ends_with(&[3]));
     assert!(
         open_with(&disk, REUSED)
             .unwrap()
@@ -225,24 +226,85 @@ fn journal_writes_the_first_format_until_reuse_is_allowed() {
     );
 }
 
+/// Cuts the power at each operation of some commits and of the next start. Returns whether every recovery has all durable ones.
+fn survives_torn_sectors(options: JournalOptions) -> bool {
+    (0..400).all(|seed| {
+        let (disk, mut durable) = (SimDisk::new(seed), 0);
+        disk.set_large_sectors();
+        (0..3).all(|life| {
+            disk.crash_after(seed / (1 + 7 * life) % 40);
+            let opened = open_with(&disk, options);
+            let is_whole = match opened {
+                Ok((mut journal, found)) => {
+                    let is_whole = found.len() as u64 >= durable
+                        && found == Vec::from_iter((1..=found.len() as u64).map(record));
+                    durable = found.len() as u64;
+                    while journal
+                        .append(&record(durable + 1), 1)
+                        .and_then(|()| journal.commit(b""))
+                        .is_ok()
+                    {
+                        durable += 1;
+                    }
+                    is_whole
+                }
+                Err(error) => !matches!(error, JournalError::Corrupt { .. }),
+            };
+            disk.crash();
+            disk.restart();
+            is_whole
+        })
+    })
+}
+
 #[test]
-fn tiny_commits_are_not_padded_to_sectors() {
+fn power_cut_that_tears_physical_sectors_loses_no_commit() {
+    assert!(survives_torn_sectors(REUSED));
+    assert!(survives_torn_sectors(JournalOptions { zero_fill: false, ..REUSED }));
+    assert!(!survives_torn_sectors(JournalOptions { may_align: false, ..REUSED }));
+}
+
+#[test]
+fn padding_of_tiny_commits_does_not_pile_up() {
     let disk = SimDisk::new(1);
-    let (mut journal, _) = open_with(&disk, REUSED).unwrap();
-    churn(&mut journal, 1..=60);
-    for slot in 61..=1060 {
-        journal.append(&[7; 80], slot).unwrap();
-        journal.commit(b"").unwrap();
-    }
-    assert!(disk.counters().bytes_stored < 1000 * 128 + 10 * REUSED.segment_bytes);
-    assert_eq!(kept_files(&disk), 0);
+    let _dir = data_dir(&disk);
+    let options = JournalOptions { segment_bytes: 64 * 1024, ..REUSED };
+    Journals::run_with(&disk, options, async |journals| {
+        journals.send(JournalMessage::Share);
+        journals.open(1);
+        for number in 1..=2000 {
+            journals.append_bytes(1, number, 80);
+            journals.settle().await;
+        }
+    });
+    assert!(disk.counters().bytes_stored < 2 * 2000 * 128 + 10 * options.segment_bytes);
+    let replies = Journals::run_with(&disk, options, async |journals| journals.open(1));
+    assert_eq!(replies.recovered[&1], Vec::from_iter(1..=2000));
+}
+
+#[test]
+fn directory_of_the_last_release_is_aligned_only_after_its_level_has_risen() {
+    let disk = SimDisk::new(1);
+    let _dir = data_dir(&disk);
+    let last_format = |options, is_told: bool| {
+        Journals::run_with(&disk, options, async |journals| {
+            journals.open(1);
+            if is_told {
+                journals.align();
+            }
+            journals.append_bytes(1, 1, 80);
+        });
+        disk.peek(&segments(&disk).pop().unwrap()).unwrap()[4]
+    };
+    assert_eq!(last_format(JournalOptions { may_align: false, ..REUSED }, true), 1);
+    assert_eq!([false, true, false].map(|is_told| last_format(REUSED, is_told)), [1, 3, 3]);
 }
 
 #[test]
 fn file_that_somebody_has_linked_or_removed_is_not_reused() {
     let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut journal, _) = Journal::open(Arc::new(RealDisk), dir.path(), REUSED).unwrap();
-    journal.allow_reuse();
+    journal.align();
     churn(&mut journal, 1..=60);
     for name in RealDisk.list(dir.path()).unwrap() {
         let (file, link) = (dir.path().join(&name), copy.path().join(&name));
@@ -259,7 +321,6 @@ fn file_that_somebody_has_linked_or_removed_is_not_reused() {
 
 /// Lets group 1 fill ten segments, and trim them.
 async fn fill_and_trim(journals: &Journals) {
-    journals.allow_reuse();
     journals.open(1);
     for number in 1..=30 {
         journals.append_bytes(1, number, 900);

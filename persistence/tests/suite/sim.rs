@@ -254,3 +254,18 @@ fn injected_bit_rot_durably_changes_one_byte() {
     assert!(places.len() > 40);
     assert_eq!(SimDisk::new(1).rot(), None);
 }
+
+#[test]
+fn power_cut_may_zero_a_whole_physical_sector() {
+    let after_crash = |seed| {
+        let disk = SimDisk::new(seed);
+        disk.set_large_sectors();
+        disk.plant(&path("file"), &[b'a'; 5000]);
+        disk.open_existing(&path("file")).unwrap().write_at(5000, b"b").unwrap();
+        disk.crash();
+        let found = disk.peek(&path("file")).unwrap();
+        (found[4095], found[4096])
+    };
+    let found = std::collections::BTreeSet::from_iter((0..40).map(after_crash));
+    assert_eq!(found, [(b'a', 0), (b'a', b'a')].into());
+}

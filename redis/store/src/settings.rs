@@ -1,10 +1,16 @@
 //! The settings of the whole store, other than its memory limit. They travel with the users, as lines of text.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    Database, Numbering, catalog::Catalog, event_classes::EventClasses, users::CLUSTER_COMMANDS,
+    Database, Numbering,
+    catalog::Catalog,
+    event_classes::EventClasses,
+    users::{CA_HOLDERS, CLUSTER_COMMANDS},
 };
+
+/// Enough for thousands of nodes that come and go under one CA.
+const CA_HOLDERS_BYTES_MAX: usize = 32 * 1024;
 
 /// The name of the line that has the [`Numbering`].
 const SWAPPED: &str = "swapped";
@@ -47,6 +53,7 @@ pub(crate) struct Settings {
     pub(crate) event_classes: Option<EventClasses>,
     pub(crate) idle_s_max: u64,
     pub(crate) catalog: Arc<Catalog>,
+    pub(crate) ca_holders: String,
 }
 
 impl Default for Settings {
@@ -58,11 +65,25 @@ impl Default for Settings {
             event_classes: None,
             idle_s_max: 0,
             catalog: Arc::default(),
+            ca_holders: String::new(),
         }
     }
 }
 
 impl Settings {
+    /// Adds to the list of [`CA_HOLDERS`]. Another fingerprint begins a new list. Returns `None` if the text is invalid.
+    pub(crate) fn add_ca_holders(&mut self, text: &[u8]) -> Option<()> {
+        let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b" -".contains(byte);
+        let text = str::from_utf8(text).ok().filter(|_| text.iter().all(is_plain))?;
+        let mut added = text.split_whitespace().peekable();
+        let mut known = self.ca_holders.split_whitespace();
+        let former = known.next();
+        let fingerprint = added.next_if(|word| !word.starts_with('-')).or(former)?;
+        let nodes = BTreeSet::from_iter(known.filter(|_| former == Some(fingerprint)).chain(added));
+        let list = Vec::from_iter([fingerprint].into_iter().chain(nodes)).join(" ");
+        (list.len() <= CA_HOLDERS_BYTES_MAX).then(|| self.ca_holders = list)
+    }
+
     /// The value of `script-max-memory`.
     pub(crate) fn script_bytes_max(&self) -> u64 {
         let [_, _, bytes] = self.numbers;
@@ -77,7 +98,9 @@ impl Settings {
             self.event_classes.map(|it| format!("{} {}", EventClasses::SETTING, it.letters()));
         let timeout = (self.idle_s_max > 0).then(|| format!("{TIMEOUT} {}", self.idle_s_max));
         let cluster = self.hides_cluster.then(|| format!("{CLUSTER_COMMANDS} no"));
-        cluster.into_iter().chain(numbers).chain(events).chain(timeout)
+        let exposed =
+            (!self.ca_holders.is_empty()).then(|| format!("{CA_HOLDERS} {}", self.ca_holders));
+        cluster.into_iter().chain(numbers).chain(events).chain(timeout).chain(exposed)
     }
 
     /// The line of the numbering, if there has been a swap.
@@ -95,6 +118,7 @@ impl Settings {
             (kind @ ("index" | "alias"), rest) => {
                 Arc::make_mut(&mut self.catalog).read(kind, rest)?
             }
+            (CA_HOLDERS, text) => self.ca_holders = text.into(),
             (TIMEOUT, text) => self.idle_s_max = text.parse().ok()?,
             (EventClasses::SETTING, text) => {
                 self.event_classes = Some(EventClasses::parse(text.as_bytes()).ok()?)

@@ -28,6 +28,8 @@ pub struct Options {
     pub expects_loss: bool,
     /// The maximum duration of a sync.
     pub sync_delay_max: Duration,
+    /// Whether a crash tears physical sectors of 4 KiB, and the journals are aligned to them. Those are too large for the labs' bounds.
+    pub has_large_sectors: bool,
     /// Bytes of a file to write or read in one step.
     pub step_bytes: u64,
     /// Bytes of a checkpoint per message.
@@ -56,6 +58,7 @@ impl Options {
             reads_in_log: false,
             expects_loss: true,
             sync_delay_max: Duration::from_millis(2),
+            has_large_sectors: false,
             step_bytes: STEP_BYTES,
             part_bytes: PART_BYTES,
             // The states here are small.

@@ -210,9 +210,11 @@ impl World {
             PendingActor::<JournalActor>::new(ctx, Name::of_node(ctx.id(), Role::Journal));
         let journal = pending.mailbox();
         let (disk, owners): (Arc<dyn Disk>, _) = (Arc::new(self.disk(ctx.id())), owners.clone());
-        let segment_bytes = (self.options.log_bytes_max / 2).clamp(1024, 4 * 1024 * 1024);
+        let may_align = self.options.has_large_sectors;
+        let least = if may_align { 16 * 1024 } else { 1024 };
+        let segment_bytes = (self.options.log_bytes_max / 2).clamp(least, 4 * 1024 * 1024);
         let zero_fill = self.fills_segments.get();
-        let options = JournalOptions { segment_bytes, zero_fill, seed: self.seed };
+        let options = JournalOptions { segment_bytes, zero_fill, may_align, seed: self.seed };
         let mut restarted = false;
         aborts.push(pending.spawn(move |_| {
             let again = std::mem::replace(&mut restarted, true);

@@ -399,6 +399,9 @@ impl World {
     /// Prepares a disk for use by a server.
     pub(crate) fn mount(&self, node: NodeId, disk: SimDisk) -> SimDisk {
         disk.set_sync_delay(Duration::ZERO..=self.options.sync_delay_max);
+        if self.options.has_large_sectors {
+            disk.set_large_sectors();
+        }
         let (struck, striking) = (self.struck.clone(), self.striking.clone());
         disk.on_stop(move || {
             lock(&struck).push(node);

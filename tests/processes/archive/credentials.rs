@@ -157,7 +157,7 @@ fn credentials_are_renewed_from_a_file_and_for_a_web_identity() {
         write(0);
         let (cluster, place) =
             (node_with(&variables), Place { name: "s3://bucket/prefix".into(), variables });
-        place.start(&cluster, "");
+        place.start(&cluster, "--no-encryption");
         for number in 1..3 {
             mock.lock().unwrap().generation = number;
             let problem =
@@ -183,11 +183,12 @@ fn credentials_are_not_looked_for_and_a_silent_bucket_is_named() {
     variables.push(("HOME", home.path().display().to_string()));
     let cluster = node_with(&variables);
     crate::growth::await_level(cluster.debug(0));
-    let start = |variables: &[(&str, String)]| {
+    let start_with = |flags: &[&str], variables: &[(&str, String)]| {
         let words =
             ["archive", "start", "s3://bucket/prefix", "--node", &cluster.resp(0).to_string()];
-        run(quorate().args(words).env_clear().envs(variables.to_vec()))
+        run(quorate().args(words).args(flags).env_clear().envs(variables.to_vec()))
     };
+    let start = |variables: &[(&str, String)]| start_with(&["--no-encryption"], variables);
     let (code, _, said) = start(&variables);
     assert!(code == Some(2) && said.contains("S3 needs credentials"), "{said}");
     variables.push(("AWS_SHARED_CREDENTIALS_FILE", "/only/here".into()));
@@ -199,6 +200,9 @@ fn credentials_are_not_looked_for_and_a_silent_bucket_is_named() {
         ("AWS_SESSION_TOKEN", "token0"),
     ];
     variables.extend(fixed.map(|(name, value)| (name, value.into())));
+    let (code, _, said) = start_with(&[], &variables);
+    assert!(code == Some(2) && said.contains("an archive in a bucket needs a key"), "{said}");
+    assert!(mock.lock().unwrap().objects.is_empty());
     let (code, _, said) = start(&variables);
     assert!(code == Some(0) && said.contains("AWS_SESSION_TOKEN will expire"), "{said}");
 

@@ -9,6 +9,8 @@ mod order;
 mod overload;
 mod programs;
 mod resending;
+mod restricted_users;
+mod revocation;
 mod search;
 mod shrinking;
 mod slow_reader;

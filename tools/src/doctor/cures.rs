@@ -25,7 +25,7 @@ pub const QUIET_DISK: &str =
     "see whether something else keeps the disk busy; a write waits for two syncs or more";
 
 /// For the node on this machine.
-pub const START: &str = "start it: `systemctl start quorate`, or `quorate node --config FILE`. If it ends at once, the last lines \
+pub const START: &str = "start it: `systemctl start quorate`, `quorate start`, or `quorate node --config FILE`. If it ends at once, the last lines \
     of its log say why: `journalctl -u quorate`";
 /// For a node on another machine.
 pub const EXAMINE_THERE: &str = "run `quorate doctor` on its machine. If the node is running, a firewall may be blocking the port";
@@ -65,6 +65,17 @@ pub const COPY_CA: &str = "if a rotation has left it out, copy ca.crt and ca.key
 /// For a CA that expires, if the nodes lack its key.
 pub const REPLACE_CA: &str = "run `quorate certs` in a new directory. Append its ca.crt to that of all nodes and clients, and then copy the new \
     certificates to the nodes";
+
+/// For a directory that was copied or moved.
+pub const CONFIRM_COPY: &str = "start all other members, which check its history. If one is lost for good, and this is the node's newest \
+    directory, delete the file `place` in it and restart the node";
+
+/// For nodes that accept plaintext from other machines.
+pub const REQUIRE_TLS: &str = "move those clients to TLS, set `clients = \"remote\"` under [tls] on each node, and restart them one at a time. \
+    On a private network, set \"optional\" instead, or `protected_mode = false` without [tls]";
+/// For a removed node that has kept its secrets.
+pub const REPLACE_SECRETS: &str =
+    "run `quorate rotate-ca`. If that node has founded the cluster, run `quorate password` too";
 
 /// For an archive that has a problem.
 pub const MEND_ARCHIVE: &str = "mend that problem: the nodes then hand in what the archive lacks. For new credentials or another place, run \

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_node::config::NodeConfig;
-use quorate_persistence::{Disk, Identity, RealDisk};
+use quorate_persistence::{Disk, Identity, RealDisk, place};
 
 use super::{cures, finding::Finding};
 use crate::{clock, formed_marker};
@@ -60,7 +60,7 @@ pub(super) fn examine(file: &Path, config: &NodeConfig) -> Vec<Finding> {
     let dir = &config.dir;
     let mut used = DirUsage { owner: owner(&dir.join("identity")), ..DirUsage::default() };
     used.add(dir);
-    judge(&Facts {
+    let mut findings = judge(&Facts {
         dir: dir.clone(),
         content: content(dir),
         expected: (config.node, config.cluster()),
@@ -72,7 +72,12 @@ pub(super) fn examine(file: &Path, config: &NodeConfig) -> Vec<Finding> {
         used: used.bytes,
         log_bytes_max: config.log_bytes_max,
         deadline: Duration::from_millis(config.request_deadline_ms),
-    })
+    });
+    findings.extend(place::is_unconfirmed(dir).then(|| {
+        let text = format!("{} was copied or moved, so the node does not vote yet", dir.display());
+        Finding::wrong(DATA, text, cures::CONFIRM_COPY)
+    }));
+    findings
 }
 
 fn content(dir: &Path) -> Content {

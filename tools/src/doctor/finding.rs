@@ -95,7 +95,7 @@ pub fn show(sections: &[Section], colours: bool) -> String {
             let (sign, word, colour) = state.shown();
             let shown = format!("{sign} {word:<5}");
             let shown = if colours { format!("\x1b[{colour}m{shown}\x1b[0m") } else { shown };
-            text += &format!("  {shown}  {about}: {found}\n");
+            text += &format!("  {shown}  {about}: {}\n", crate::output::printable(found));
             text +=
                 &advice.as_ref().map_or(String::new(), |advice| format!("{:11}→ {advice}\n", ""));
         }

@@ -10,9 +10,9 @@ use quorate_node::config::Peer;
 
 use super::certificates::is_distrust;
 use super::cold::ColdFacts;
-use super::cures;
 use super::finding::Finding;
 use super::load::LoadFacts;
+use super::{cures, exposure};
 use crate::members::{self, Group, content};
 use crate::placement;
 use crate::remote::{Client, LinkError, RequestError};
@@ -49,6 +49,8 @@ pub(super) struct Answer {
     replicas_hang: bool,
     cold: Option<ColdFacts>,
     load: Option<LoadFacts>,
+    /// The machines whose clients use plaintext, if the node accepts that although nobody has said so.
+    plaintext_clients: Option<String>,
 }
 
 /// A node as seen from this machine.
@@ -79,6 +81,9 @@ pub(super) fn examine(own: Option<u32>, nodes: &[Peer], health: &Health) -> Vec<
     let mut answers =
         nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok() && !machine.hangs);
     let placement = answers.find_map(|(peer, _)| placement::progress(&peer.resp).ok()?);
+    let answered =
+        nodes.iter().zip(&machines).find(|(_, machine)| machine.answer.is_ok() && !machine.hangs);
+    findings.extend(answered.and_then(|(peer, _)| exposure::examine_authority(&peer.resp)));
     let waiting = placement.iter().flat_map(|now| &now.moves).filter(|one| one.waits_for_memory());
     findings.extend(waiting.map(|one| Finding::look(MAXMEMORY, one.what.clone(), one.why.clone())));
     findings
@@ -177,6 +182,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, RequestError> {
         is_memory_full: field("quorate_memory_full:") == Some("1"),
         cold: ColdFacts::of(figure),
         load: LoadFacts::of(field),
+        plaintext_clients: field("quorate_plaintext_clients:").map(Into::into),
         replicas_hang: field("quorate_replicas_hang:") == Some("1"),
         version: field("quorate_version:").unwrap_or("unknown").into(),
         process: field("process_id:").and_then(|id| id.parse().ok()),
@@ -213,6 +219,10 @@ fn judge(machines: &[Machine], groups: &[Group], health: &Health) -> Vec<Finding
         )
     }));
     findings.push(judge_majority(machines, groups, health));
+    let plaintext = machines
+        .iter()
+        .filter_map(|it| Some((it.node, it.answer.as_ref().ok()?.plaintext_clients.as_deref()?)));
+    findings.extend(exposure::judge_plaintext(&Vec::from_iter(plaintext)));
     findings.extend(judge_lag(groups));
     findings.extend(judge_content(groups));
     findings.extend(judge_answers(machines));
@@ -408,6 +418,7 @@ mod tests {
         let answer = Answer {
             version: "1".into(),
             process: None,
+            plaintext_clients: None,
             ahead_ms: 0,
             reached_limit: None,
             is_memory_full: false,
@@ -477,6 +488,7 @@ mod tests {
         machines[1].answer = Ok(Answer {
             version: "2".into(),
             process: None,
+            plaintext_clients: None,
             ahead_ms: -5000,
             reached_limit: None,
             is_memory_full: false,

@@ -78,6 +78,7 @@ fn stuck_rsm_yields_503_and_is_queried_only_once() {
 fn status_and_readiness_endpoints_report_the_rsm_status() {
     let full = Status {
         leader: Some(3),
+        has_caught_up: false,
         applied: 12,
         checkpointed: 10,
         commands: 8,

@@ -15,9 +15,7 @@ use quorate_kvserver::{
 
 use self::polled::{Polled, QueueKey};
 use super::client::Clients;
-use crate::{
-    ConnectionId, GatewayCall, NodeInfo, Seq, attachments::with_waiting, waiting::BlockingCall,
-};
+use crate::{ConnectionId, NodeInfo, Seq, attachments::with_waiting, waiting::BlockingCall};
 
 /// The connection id under which the gateway receives the answers to its questions. No client has this id.
 pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX - 1);
@@ -86,7 +84,7 @@ pub(super) enum Effect {
 pub(super) struct UnblockRequest {
     pub(super) client: ConnectionId,
     pub(super) caller: Request,
-    pub(super) call: GatewayCall,
+    pub(super) with_error: bool,
 }
 
 /// All blocked clients.

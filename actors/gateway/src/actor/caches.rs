@@ -359,12 +359,13 @@ impl Invalidation {
         changed: &[Bytes],
         clients: &Clients,
     ) -> Vec<Invalidation> {
-        let prefixes = clients
-            .get(&id)
-            .and_then(|client| client.connection.session().tracking.as_ref()?.prefixes.as_ref());
+        let Some(session) = clients.get(&id).map(|it| it.connection.session()) else {
+            return vec![];
+        };
+        let prefixes = session.tracking.as_ref().and_then(|it| it.prefixes.as_ref());
         let of_prefix = |prefix: &Bytes| {
-            let changed: BTreeSet<&Bytes> =
-                changed.iter().filter(|key| key.starts_with(prefix)).collect();
+            let is_told = |key: &&Bytes| key.starts_with(prefix) && session.identity.may_know(key);
+            let changed: BTreeSet<&Bytes> = changed.iter().filter(is_told).collect();
             let keys: Vec<Value> = changed.into_iter().cloned().map(Value::Bulk).collect();
             (!keys.is_empty()).then_some(Invalidation { id, keys: Value::Array(keys) })
         };

@@ -34,6 +34,9 @@ use std::collections::BTreeSet;
 /// Redis' error for a client that exceeds the connection limit.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
+/// INFO names this many machines that use plaintext.
+const PLAINTEXT_HOSTS_MAX: usize = 32;
+
 /// Large operations stop waiting for a client that has left its replies unread for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
@@ -125,6 +128,18 @@ impl ClientTable {
         client.connection.session_mut().skips_tls =
             self.config.encryption.is_some() && !client.socket.is_encrypted();
         client.connection.take_input(bytes);
+    }
+
+    /// Remembers the machine of a remote client that is served without TLS.
+    pub(super) fn note_plaintext(&self, id: ConnectionId, node: &mut NodeInfo) {
+        if let Some(hosts) =
+            node.plaintext_clients.as_mut().filter(|it| it.len() < PLAINTEXT_HOSTS_MAX)
+            && let Some(client) = self.clients.get(&id).filter(|it| !it.socket.is_encrypted())
+            && client.connection.session().is_remote
+            && !self.logins.has(id)
+        {
+            hosts.insert(client.socket.peer.ip().to_canonical());
+        }
     }
 
     /// Records whether a client is unauthenticated, and since when.

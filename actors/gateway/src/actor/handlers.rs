@@ -3,6 +3,7 @@
 mod blocked;
 mod calls;
 mod changes;
+mod client_calls;
 mod news;
 mod subscribers;
 mod users;

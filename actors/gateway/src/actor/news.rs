@@ -10,6 +10,7 @@ use quorate_kvserver::Owner;
 use quorate_protocol::{NodeId, pending::in_messages};
 use serde::{Deserialize, Serialize};
 
+use super::client_calls::{Answer, Question};
 use crate::{
     Channels, ConnectionId,
     channels::{Kind, Subject},
@@ -49,6 +50,9 @@ pub(super) enum News {
     Seen(u64, u64),
     /// Asks for all subscriptions.
     Ask,
+    /// A call about connections, and its result. The gateway handles these itself.
+    Question(Question),
+    Answer(Answer),
 }
 
 /// What the gateway must do.
@@ -259,7 +263,7 @@ impl Newsroom {
                 peer.seen = peer.seen.max(number);
                 self.release();
             }
-            News::Seen(..) => {}
+            News::Seen(..) | News::Question(_) | News::Answer(_) => {}
             News::Bulletin(Bulletin {
                 life,
                 number,

@@ -51,9 +51,10 @@ impl Pushes {
     }
 
     /// Queues a publication for its listeners, which are grouped by their patterns. Its copies take at most `room` bytes.
+    /// A keyspace event goes only to those that may know its `key`.
     pub(super) fn publish(
         &mut self,
-        publication: &Publication,
+        (publication, key): (&Publication, Option<&[u8]>),
         listeners: &[(Option<&Bytes>, &BTreeSet<u64>)],
         clients: &mut Clients,
         mut room: usize,
@@ -63,7 +64,13 @@ impl Pushes {
             // The message is encoded once for each protocol.
             let mut forms = [None, None];
             for id in ids.iter().copied().map(ConnectionId) {
-                let Some(protocol) = protocol_of(id, clients) else { continue };
+                let Some(session) = clients.get(&id).map(|it| it.connection.session()) else {
+                    continue;
+                };
+                if key.is_some_and(|key| !session.identity.may_know(key)) {
+                    continue;
+                }
+                let protocol = session.protocol;
                 let Some(rest) =
                     room.checked_sub(publication.channel.len() + publication.message.len())
                 else {

@@ -126,7 +126,10 @@ fn publish(call: &mut Call<'_>, is_of_shard: bool) -> ParseResult {
 
 fn channels(call: &mut Call<'_>, kind: Kind) -> ParseResult {
     let pattern = (call.len() > 2).then(|| call.arg(2));
-    let fits = |name: &Bytes| pattern.is_none_or(|pattern| glob::fits(pattern, name, false));
+    let fits = |name: &Bytes| {
+        pattern.is_none_or(|pattern| glob::fits(pattern, name, false))
+            && call.session.identity.may_know_channel(name)
+    };
     let names =
         call.node.subscribers().active(kind).map(|(name, _)| name).filter(|name| fits(name));
     Ok(Action::Answer(Value::Array(names.cloned().map(Value::Bulk).collect())))

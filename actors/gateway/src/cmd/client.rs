@@ -3,7 +3,7 @@
 use super::action::{ParseResult, answer};
 use super::connection::{BAD_NAME, is_plain};
 use super::spec::{Call, Spec};
-use super::{Action, GatewayCall, Pause, connections, error, tracking};
+use super::{Action, Connections, GatewayCall, Pause, connections, error, tracking};
 use crate::resp::Value;
 use crate::session::Replies;
 
@@ -29,13 +29,13 @@ const SUBCOMMANDS: &[Spec] = &[
         .flags("admin noscript loading stale")
         .says(
             "ip:port|<filter value...>",
-            "Closes connections to this node; it has the filters of CLIENT LIST",
+            "Closes connections to any node; it has the filters of CLIENT LIST",
         ),
     sub("client|list", -2, connections::list)
         .flags("admin noscript loading stale")
         .says(
             "[filter value...]",
-            "Describes the connections to this node. The filters are SKIPME, MAXAGE, IDLE, and with an optional NOT- before \
+            "Describes the connections to all nodes. The filters are SKIPME, MAXAGE, IDLE, and with an optional NOT- before \
              them ID, TYPE, USER, ADDR, LADDR, IP, NAME, FLAGS, LIB-NAME, LIB-VER, DB and CAPA",
         ),
     sub("client|no-evict", 3, on_or_off)
@@ -68,7 +68,7 @@ const SUBCOMMANDS: &[Spec] = &[
     sub("client|unblock", -3, unblock)
         .flags("admin noscript loading stale")
         .since("5.0.0")
-        .says("client-id [TIMEOUT|ERROR]", "Unblocks a blocked connection on this node"),
+        .says("client-id [TIMEOUT|ERROR]", "Unblocks a blocked connection at any node"),
     sub("client|unpause", 2, |_| Ok(Action::Gateway(GatewayCall::Pause(None))))
         .flags("admin noscript loading stale")
         .since("6.2.0")
@@ -172,5 +172,5 @@ fn unblock(call: &mut Call<'_>) -> ParseResult {
         _ => return Err(error::wrong_subcommand("client", call.arg(1))),
     };
     let client = u64::try_from(call.integer(2)?).unwrap_or(0);
-    Ok(Action::Gateway(GatewayCall::Unblock { client, with_error }))
+    Ok(Action::Gateway(GatewayCall::Connections(Connections::Unblock { client, with_error })))
 }

@@ -95,6 +95,7 @@ fn keys_in_slot(call: &mut Call<'_>) -> ParseResult {
         database: call.session.database,
         unix_us: call.node.clock_us,
         slots: vec![(slot, slot)],
+        user: call.session.identity.limited(),
         ..RedisCall::default()
     });
     Ok(Action::Operate { op, shape: Shape::Found(most) })

@@ -8,7 +8,7 @@ use quorate_kvserver::{
         config::{PARAMETERS, failed},
         glob,
     },
-    users::{CLUSTER_COMMANDS, DEFAULT, Users},
+    users::{CA_HOLDERS, CLUSTER_COMMANDS, DEFAULT, Users},
 };
 
 use super::{
@@ -58,6 +58,7 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("appendonly", "yes"),
         (CLUSTER_COMMANDS, if call.node.access.users().hides_cluster() { "no" } else { "yes" }),
         ("cluster-enabled", if call.node.redirects() { "yes" } else { "no" }),
+        (CA_HOLDERS, call.node.access.users().ca_holders()),
         // Only the password's hash is stored.
         (PASSWORD, ""),
         ("save", ""),
@@ -95,6 +96,12 @@ fn is_shared(name: &[u8]) -> bool {
 const IMMUTABLE: &str = "cluster-enabled";
 
 fn get(call: &mut Call<'_>) -> ParseResult {
+    // Nodes set this one without a gateway, so none announces its change.
+    if call.arg(2) == CA_HOLDERS.as_bytes()
+        && let Some(first @ Ok(_)) = users::ask_first(call)
+    {
+        return first;
+    }
     let fits =
         |name: &str| (2..call.len()).any(|at| glob::fits(call.arg(at), name.as_bytes(), true));
     let mut own = parameters(call);

@@ -1,4 +1,4 @@
-//! CLIENT LIST and CLIENT KILL, which operate on all connections of this node.
+//! CLIENT LIST and CLIENT KILL, which select among a node's connections.
 
 use bytes::Bytes;
 
@@ -119,31 +119,29 @@ impl Selection {
 }
 
 impl Connections {
-    /// Returns the reply for connection `own`, and the ids of the connections to close.
-    pub fn answer<'a>(
-        &self,
-        own: u64,
-        sessions: impl Iterator<Item = &'a Session>,
-        node: &NodeInfo,
-    ) -> (Value, Vec<u64>) {
-        let selection = match self {
-            Connections::List(selection) | Connections::Kill(selection) => selection.clone(),
-            Connections::KillAt(peer) => {
-                Selection { filters: vec![(Filter::Peer(peer.clone()), true)], others_only: false }
+    /// Whether the call of connection `own` is about this session.
+    pub fn selects(&self, session: &Session, own: u64, node: &NodeInfo) -> bool {
+        match self {
+            Connections::List(selection) | Connections::Kill(selection) => {
+                selection.fits(session, own, node)
             }
-        };
-        let found = sessions.filter(|session| selection.fits(session, own, node));
-        if let Connections::List(_) = self {
-            let lines: String = found.map(|session| session.describe(node)).collect();
-            return (Value::Verbatim(lines.into()), vec![]);
+            Connections::KillAt(peer) => *peer == session.peer,
+            Connections::Unblock { client, .. } => *client == session.id,
         }
-        let ended: Vec<u64> = found.map(|session| session.id).collect();
-        let answer = match self {
-            Connections::KillAt(_) if ended.is_empty() => error::fixed("ERR No such client"),
+    }
+
+    pub(crate) fn closes(&self) -> bool {
+        matches!(self, Connections::Kill(_) | Connections::KillAt(_))
+    }
+
+    /// The reply, given the number of connections that it has affected, or their descriptions.
+    pub fn reply(&self, count: u64, lines: String) -> Value {
+        match self {
+            Connections::List(_) => Value::Verbatim(lines.into()),
+            Connections::KillAt(_) if count == 0 => error::fixed("ERR No such client"),
             Connections::KillAt(_) => Value::OK,
-            _ => Value::count(ended.len() as u64),
-        };
-        (answer, ended)
+            Connections::Kill(_) | Connections::Unblock { .. } => Value::count(count),
+        }
     }
 }
 

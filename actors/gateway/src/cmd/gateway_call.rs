@@ -1,13 +1,14 @@
 //! Calls that the gateway executes itself, and their options.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::{AccessLogCall, Pause, Settings, SlowLogCall};
 
 /// A call that the gateway executes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GatewayCall {
-    /// CLIENT LIST or CLIENT KILL.
+    /// CLIENT LIST, KILL or UNBLOCK.
     Connections(Connections),
     /// SLOWLOG or LATENCY.
     SlowLog(SlowLogCall),
@@ -17,13 +18,6 @@ pub enum GatewayCall {
     Pause(Option<Pause>),
     /// CLIENT TRACKING; `None` turns it off.
     Track(Option<Tracking>),
-    /// CLIENT UNBLOCK.
-    Unblock {
-        /// The blocked connection.
-        client: u64,
-        /// Whether the client gets an error instead of the timeout reply.
-        with_error: bool,
-    },
     /// Resets the counters to 0.
     ResetCounters,
     /// Generates a random password.
@@ -35,8 +29,8 @@ pub enum GatewayCall {
     AccessLog(AccessLogCall),
 }
 
-/// A request to list or close connections.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A request about the connections of all nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Connections {
     /// CLIENT LIST.
     List(Selection),
@@ -44,10 +38,17 @@ pub enum Connections {
     Kill(Selection),
     /// CLIENT KILL with only an address. Fails if no client has it.
     KillAt(Bytes),
+    /// CLIENT UNBLOCK.
+    Unblock {
+        /// The blocked connection.
+        client: u64,
+        /// Whether the client gets an error instead of the timeout reply.
+        with_error: bool,
+    },
 }
 
 /// A connection filter. All given conditions must match.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
     /// Each condition, and whether it must hold or fail.
     pub(super) filters: Vec<(Filter, bool)>,
@@ -56,7 +57,7 @@ pub struct Selection {
 }
 
 /// One condition on a connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Filter {
     Ids(Vec<u64>),
     /// Whether the client has subscriptions. `None` is a type of client that does not exist here.

@@ -110,6 +110,12 @@ fn clients(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
         ("quorate_limited_by", bottleneck.map_or("none", |it| it.limit).into()),
     ];
     fields.extend(CROWDS.into_iter().zip(crowds));
+    fields.extend(node.plaintext_clients.as_ref().map(|hosts| {
+        (
+            "quorate_plaintext_clients",
+            Vec::from_iter(hosts.iter().map(ToString::to_string)).join(" "),
+        )
+    }));
     fields
 }
 

@@ -125,8 +125,7 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     let args = std::mem::take(&mut call.args);
     // The store checks a script's permissions, because its commands are known only at run time.
     let is_script = !is_read && call.spec.group == "scripting";
-    // So it does for an index, whose keys a command does not name.
-    let user = if is_script || call.spec.group == "search" {
+    let user = if is_script || command.is_some_and(StoreCommand::finds_keys) {
         call.session.identity.limited()
     } else {
         Bytes::new()
@@ -134,7 +133,7 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     let mut forwarded =
         RedisCall { args, is_read, database, unix_us, slots, user, row, ..RedisCall::default() };
     if is_script {
-        crate::attachments::add_subscribers(&mut forwarded, call.node);
+        crate::attachments::add_subscribers(&mut forwarded, &call.session.identity, call.node);
     }
     if call.spec.group == "search" && call.node.is_sharded() && forwarded.is_about_keyspace() {
         forwarded.slots = vec![ALL_SLOTS];

@@ -145,16 +145,25 @@ pub(super) fn check(
         Denied::Channel(_) => error::fixed(
             "NOPERM this user has no permissions to access one of the channels used as arguments",
         ),
+        Denied::Key(_) if SHOW_ANY_KEY.contains(&spec.name) => Value::error(format!(
+            "NOPERM '{}' shows any key, so it needs the right to read all keys (%R~*)",
+            spec.name
+        )),
         Denied::Key(_) => error::fixed(
             "NOPERM this user has no permissions to access one of the keys used as arguments",
         ),
     }))
 }
 
+/// These commands show the keys of other clients, and need the right to read all keys.
+const SHOW_ANY_KEY: [&str; 4] = ["acl|log", "monitor", "shards|status", "slowlog|get"];
+
 fn denied_to(user: &User, spec: &Spec, args: &[Bytes]) -> Option<Denied> {
     let traits = spec.traits();
     let uses = spec.keys.map_or(vec![], |keys| keys.uses_in(args));
+    let shows_foreign = || SHOW_ANY_KEY.contains(&spec.name) && !user.may_read_all(traits);
     let denied = user.check(traits, args, &uses).err();
+    let denied = denied.or_else(|| shows_foreign().then(|| Denied::Key(Bytes::from_static(b"*"))));
     let channels: Vec<&Bytes> = channels::used(spec, args).collect();
     denied.or_else(|| user.denied_channel(traits, args, &channels).cloned().map(Denied::Channel))
 }
@@ -166,7 +175,7 @@ pub(super) fn log_in(call: &mut Call<'_>, name: &Bytes, password: &Bytes) -> Opt
     if is_certain(call.session, call.node, true).is_none() {
         return Some(Ok(Action::AskUsers(call.args.clone())));
     }
-    if call.session.identity.log_in(name, password, call.node) {
+    if call.session.log_in(name, password, call.node) {
         return None;
     }
     if call.node.access.refuses_logins() && call.session.asked_users.is_none() {

@@ -179,6 +179,12 @@ impl StoreCommand {
         matches!(self.run, Run::Read(_) | Run::ReadOrWait(_))
     }
 
+    /// Whether it may return keys that it does not name. The store then checks its user's rights.
+    pub fn finds_keys(&self) -> bool {
+        self.group == "search"
+            || self.keys.first == 0 && matches!(self.name, "keys" | "randomkey" | "scan")
+    }
+
     /// Returns the properties that ACL rules match on.
     pub(super) fn traits(&self) -> CommandTraits<'static> {
         let StoreCommand { name, flags, group, .. } = *self;

@@ -9,7 +9,10 @@ use super::{
     context::{Answer, Reader, Writer},
     errors, glob,
 };
-use crate::{EvictionPolicy, MemoryLimit, Value, users::CLUSTER_COMMANDS};
+use crate::{
+    EvictionPolicy, MemoryLimit, Value,
+    users::{CA_HOLDERS, CLUSTER_COMMANDS},
+};
 use crate::{
     event_classes::EventClasses,
     settings::{NUMBERS, TIMEOUT},
@@ -87,6 +90,10 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
                 let classes =
                     EventClasses::parse(value).map_err(|why| failed(&name, &why.to_string()))?;
                 settings.event_classes = Some(classes);
+            }
+            CA_HOLDERS if writer.store.rules().lists_ca_holders() => {
+                let why = "argument must be a fingerprint and nodes, or a node such as -n3";
+                settings.add_ca_holders(value).ok_or_else(|| failed(&name, why))?;
             }
             TIMEOUT if writer.store.rules().knows_connections() => {
                 let seconds = crate::canonical_i64(value).and_then(|it| u64::try_from(it).ok());

@@ -1,5 +1,7 @@
 //! Commands for keys of any type.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{
@@ -9,6 +11,7 @@ use super::{
     errors, glob,
 };
 use crate::Store;
+use crate::users::User;
 use crate::{
     ANSWER_BYTES_MAX, CURSOR_POSITION, Database, HASH_SLOT_COUNT, RedisCall, Value, canonical_i64,
     number::mix,
@@ -336,8 +339,21 @@ fn refcount(_: &Reader<'_>, entry: &Entry) -> Answer {
     Ok(Value::Integer(if is_shared { i32::MAX.into() } else { 1 }))
 }
 
+/// The user of a call, if it may know only some keys. A deleted user may know none.
+fn restricted(store: &Store, call: &RedisCall) -> Option<Arc<User>> {
+    let is_limited = !call.user.is_empty() && store.rules().hides_foreign_keys();
+    let user = is_limited.then(|| store.users().get(&call.user).cloned().unwrap_or_default());
+    user.filter(|user| !user.may_know_all())
+}
+
+/// Says whether the reader's user may know a key.
+fn known_keys(reader: &Reader<'_>) -> impl Fn(&[u8]) -> bool + use<> {
+    let user = restricted(reader.store, reader.call);
+    move |key| user.as_ref().is_none_or(|user| user.may_know(key))
+}
+
 fn keys(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let (mut found, mut bytes) = (vec![], 0);
+    let (mut found, mut bytes, may_know) = (vec![], 0, known_keys(reader));
     let own = reader.entries_from((0, 0)).map(|(_, entry)| entry.key());
     let own = own.filter(|key| glob::fits(&args[1], key, false)).map(Bytes::copy_from_slice);
     let is_asked = reader.slots == ALL_SLOTS;
@@ -346,7 +362,7 @@ fn keys(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     if matches!(others, Some(Some(_))) && reader.store.awaits_answers() {
         return Ok(Value::Array(found));
     }
-    for key in own.chain(others.flatten().into_iter().flatten()) {
+    for key in own.chain(others.flatten().into_iter().flatten()).filter(|key| may_know(key)) {
         bytes += 8 + key.len();
         if bytes > ANSWER_BYTES_MAX {
             return Err(Value::error(format!(
@@ -368,6 +384,9 @@ pub(super) fn record_reach(store: &mut Store, name: &str, call: &RedisCall) {
             if slots == ALL_SLOTS
                 && args.get(1).is_some_and(|it| store.lenders_keys(database, it).is_some()) => {}
         "keys" => store.record_walk(database, slots, (0, u64::MAX)),
+        "randomkey" if restricted(store, call).is_some() => {
+            store.record_walk(database, slots, (0, u64::MAX))
+        }
         "randomkey" => {
             let (slot, hash) = random_place(mix(call.unix_us));
             store.record_walk(database, slots, (u64::from(slot) << 32 | u64::from(hash), 1));
@@ -398,8 +417,9 @@ fn random_place(chance: u64) -> (u16, u32) {
 
 /// Searches from a random position and wraps around.
 fn randomkey(reader: &Reader<'_>, _: &[Bytes]) -> Answer {
-    let place = random_place(reader.chance());
-    let found = reader.entries_from(place).next().or_else(|| reader.entries_from((0, 0)).next());
+    let (place, may_know) = (random_place(reader.chance()), known_keys(reader));
+    let first_from = |place| reader.entries_from(place).find(|(_, entry)| may_know(entry.key()));
+    let found = first_from(place).or_else(|| first_from((0, 0)));
     Ok(found.map_or(Value::Null, |(_, entry)| Value::bulk(Bytes::copy_from_slice(entry.key()))))
 }
 
@@ -435,6 +455,7 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let slot = u16::try_from(cursor >> 32).ok().filter(|slot| *slot < HASH_SLOT_COUNT);
     let mut entries = slot.into_iter().flat_map(|slot| reader.entries_from((slot, cursor as u32)));
     let (mut found, mut seen, mut last, mut bytes) = (vec![], 0, None, 0);
+    let may_know = known_keys(reader);
     let next = loop {
         let Some((slot, entry)) = entries.next() else {
             break reader.slot_behind().map_or(0, |slot| mark | u64::from(slot) << 32);
@@ -446,7 +467,7 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         }
         (seen, last) = (seen + 1, Some(place));
         let fits = pattern.is_none_or(|pattern| glob::fits(pattern, entry.key(), false));
-        if fits && kind.is_none_or(|kind| is(kind, entry.type_name())) {
+        if fits && may_know(entry.key()) && kind.is_none_or(|kind| is(kind, entry.type_name())) {
             bytes += 8 + entry.key().len();
             found.push(Value::bulk(Bytes::copy_from_slice(entry.key())));
         }

@@ -78,9 +78,12 @@ pub(crate) fn refusal(error: Error) -> Value {
 }
 
 /// An index shows all keys with its prefixes, so its user must be allowed to read them all, or to write them.
-fn check_user(store: &Store, name: &[u8], schema: &Schema, writes: bool) -> Result<(), Value> {
+fn check_user(store: &Store, name: &[u8], schema: &Schema, args: &[Bytes]) -> Result<(), Value> {
+    // The selector with the keys must also allow the command. Older entries replay without that.
+    let command = super::find(&args[0]).filter(|_| store.rules().hides_foreign_keys());
+    let (request, writes) = (command.map(|it| (it.traits(), args)), drops_documents(args));
     let is_allowed = |prefix: &Bytes| {
-        store.users().get(name).is_some_and(|user| user.may_use_prefix(prefix, writes))
+        store.users().get(name).is_some_and(|user| user.may_use_prefix(prefix, writes, request))
     };
     match name.is_empty() || schema.prefixes().iter().all(is_allowed) {
         true => Ok(()),
@@ -90,9 +93,9 @@ fn check_user(store: &Store, name: &[u8], schema: &Schema, writes: bool) -> Resu
     }
 }
 
-fn known(writer: &Writer<'_>, name: &[u8], writes: bool) -> Result<Arc<Schema>, Value> {
+fn known(writer: &Writer<'_>, name: &[u8], args: &[Bytes]) -> Result<Arc<Schema>, Value> {
     let schema = writer.store.users().catalog().get(name).ok_or_else(|| Value::error(UNKNOWN))?;
-    check_user(writer.store, writer.user, schema, writes).map(|()| schema.clone())
+    check_user(writer.store, writer.user, schema, args).map(|()| schema.clone())
 }
 
 fn change(writer: &mut Writer<'_>, change: impl FnOnce(&mut Catalog)) -> Answer {
@@ -108,9 +111,9 @@ fn change(writer: &mut Writer<'_>, change: impl FnOnce(&mut Catalog)) -> Answer 
     Ok(Value::OK)
 }
 
-fn define(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let schema = Schema::parse(args).map_err(refusal)?;
-    check_user(writer.store, writer.user, &schema, false)?;
+fn define(writer: &mut Writer<'_>, definition: &[Bytes], args: &[Bytes]) -> Answer {
+    let schema = Schema::parse(definition).map_err(refusal)?;
+    check_user(writer.store, writer.user, &schema, args)?;
     change(writer, |catalog| _ = catalog.indexes.insert(schema.name().clone(), schema.into()))
 }
 
@@ -120,7 +123,7 @@ fn create(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             Err(Value::error("Cannot create index on db != 0"))
         }
         Some(_) => Err(Value::error("Index already exists")),
-        None => define(writer, &args[1..]),
+        None => define(writer, &args[1..], args),
     }
 }
 
@@ -129,8 +132,8 @@ fn alter(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if !is(&args[at], "SCHEMA") || !is(&args[at + 1], "ADD") {
         return Err(Value::error("ALTER must be followed by SCHEMA ADD"));
     }
-    let schema = known(writer, &args[1], false)?;
-    define(writer, &[schema.arguments(), &args[at + 2..]].concat())
+    let schema = known(writer, &args[1], args)?;
+    define(writer, &[schema.arguments(), &args[at + 2..]].concat(), args)
 }
 
 fn drop_index(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
@@ -138,7 +141,7 @@ fn drop_index(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if args.len() > 3 || !args[2..].iter().all(is_option) {
         return Err(Value::error(errors::SYNTAX));
     }
-    let schema = known(writer, &args[1], drops_documents(args))?;
+    let schema = known(writer, &args[1], args)?;
     if drops_documents(args) {
         if writer.store.has_lenders() {
             return Err(refusal(Error::Unsupported(
@@ -167,10 +170,10 @@ fn set_alias(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     catalog
         .get(&args[1])
-        .map(|former| check_user(writer.store, writer.user, former, false))
+        .map(|former| check_user(writer.store, writer.user, former, args))
         .transpose()?;
     let (alias, index) =
-        (Bytes::copy_from_slice(&args[1]), known(writer, &args[2], false)?.name().clone());
+        (Bytes::copy_from_slice(&args[1]), known(writer, &args[2], args)?.name().clone());
     change(writer, |catalog| _ = catalog.aliases.insert(alias, index))
 }
 
@@ -178,18 +181,18 @@ fn remove_alias(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if !writer.store.users().catalog().aliases.contains_key(&args[1]) {
         return Err(Value::error("Alias does not exist"));
     }
-    known(writer, &args[1], false)?;
+    known(writer, &args[1], args)?;
     change(writer, |catalog| _ = catalog.aliases.remove(&args[1]))
 }
 
-fn list(reader: &Reader<'_>, _: &[Bytes]) -> Answer {
+fn list(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let (store, user) = (reader.store, reader.call.user.clone());
     let visible = store
         .users()
         .catalog()
         .indexes
         .values()
-        .filter(|it| check_user(store, &user, it, false).is_ok());
+        .filter(|it| check_user(store, &user, it, args).is_ok());
     Ok(Value::Set(visible.map(|it| Value::Bulk(it.name().clone())).collect()))
 }
 
@@ -204,7 +207,7 @@ pub(crate) fn prepare<'a>(
             true => Value::error(UNKNOWN),
             false => Value::error(format!("{}: no such index", name.escape_ascii())),
         })?;
-    check_user(store, &call.user, schema, false)?;
+    check_user(store, &call.user, schema, &call.args)?;
     Ok((schema, Request::parse(&call.args).map_err(refusal)?))
 }
 

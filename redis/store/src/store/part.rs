@@ -35,7 +35,8 @@ impl CollectionPart {
         self.form == super::JSON_FORM
     }
 
-    pub(crate) fn has_deadlines(&self, items: &[u8]) -> bool {
+    /// Whether these items of it are the deadlines of a hash's fields, which follow the fields.
+    pub fn has_deadlines(&self, items: &[u8]) -> bool {
         are_deadlines(*self, items)
     }
 }

@@ -144,10 +144,27 @@ impl User {
         selectors.any(|selector| selector.reads_all() && selector.check(command, &[], &[]).is_ok())
     }
 
-    /// Whether the user may read all keys with a prefix, and if `writes` change them too.
-    pub(crate) fn may_use_prefix(&self, prefix: &[u8], writes: bool) -> bool {
+    /// Whether the user may learn that a key exists. Any pattern for it is enough.
+    pub fn may_know(&self, key: &[u8]) -> bool {
+        self.may_know_all()
+            || std::iter::once(&self.root).chain(&self.others).any(|it| it.names(key))
+    }
+
+    /// Whether [`User::may_know`] holds for every key.
+    pub fn may_know_all(&self) -> bool {
+        std::iter::once(&self.root).chain(&self.others).any(Selector::names_all)
+    }
+
+    /// Whether the user may read all keys with a prefix, and if `writes` change them too, by a selector that allows the request.
+    pub(crate) fn may_use_prefix(
+        &self,
+        prefix: &[u8],
+        writes: bool,
+        request: Option<(CommandTraits<'_>, &[Bytes])>,
+    ) -> bool {
         std::iter::once(&self.root)
             .chain(&self.others)
+            .filter(|it| request.is_none_or(|(command, args)| it.allows(command, args)))
             .any(|selector| selector.allows_prefix(prefix, writes))
     }
 
@@ -313,6 +330,9 @@ pub fn joined(rules: &[Bytes]) -> Result<Vec<Bytes>, Bytes> {
 /// The parameter of CONFIG that says whether the store answers CLUSTER.
 pub const CLUSTER_COMMANDS: &str = "cluster-commands";
 
+/// The parameter of CONFIG with the fingerprint of the CA, and the nodes that have got its key. `-n3` says that n3 has deleted it.
+pub const CA_HOLDERS: &str = "ca-holders";
+
 /// All users, and the settings that apply to all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Bytes", try_from = "Bytes")]
@@ -420,6 +440,7 @@ impl Users {
     pub fn has_setting(name: &[u8]) -> bool {
         let mut names = NUMBERS.iter().map(|it| it.name).chain([
             CLUSTER_COMMANDS,
+            CA_HOLDERS,
             TIMEOUT,
             EventClasses::SETTING,
         ]);
@@ -429,6 +450,11 @@ impl Users {
     /// The keyspace events that a client has chosen, if any has.
     pub fn event_classes(&self) -> Option<EventClasses> {
         self.settings.event_classes
+    }
+
+    /// The value of [`CA_HOLDERS`]; empty if there is none.
+    pub fn ca_holders(&self) -> &str {
+        &self.settings.ca_holders
     }
 
     /// The seconds after which all nodes close an idle connection, or 0.
@@ -451,10 +477,11 @@ impl Users {
         &self.settings.numbering
     }
 
-    /// A copy for a backup, whose keys have the databases that clients see.
+    /// A copy for a backup, whose keys have the databases that clients see. The CA is not the store's.
     #[must_use]
     pub fn without_numbering(&self) -> Users {
-        let settings = Settings { numbering: Numbering::default(), ..self.settings.clone() };
+        let (numbering, ca_holders) = Default::default();
+        let settings = Settings { numbering, ca_holders, ..self.settings.clone() };
         Users { by_name: self.by_name.clone(), settings }
     }
 

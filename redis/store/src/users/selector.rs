@@ -166,6 +166,14 @@ impl Selector {
         self.keys.iter().any(KeyPattern::reads_all)
     }
 
+    pub(super) fn names(&self, key: &[u8]) -> bool {
+        self.keys.iter().any(|known| glob::fits(&known.pattern, key, false))
+    }
+
+    pub(super) fn names_all(&self) -> bool {
+        self.keys.iter().any(|known| known.pattern == ALL)
+    }
+
     /// A pattern that ends with a star, and matches a prefix, matches all that begins with it.
     pub(super) fn allows_prefix(&self, prefix: &[u8], writes: bool) -> bool {
         let is_open = |pattern: &[u8]| {

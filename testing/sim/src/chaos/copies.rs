@@ -105,7 +105,7 @@ impl Copies {
         let running: Vec<Member> = running.map(|node| self.member(*node)).collect();
         let (mut refused, mut expelled) = (BTreeSet::new(), None);
         for &caller in &running {
-            let history = self.lineages[&caller].history().clone();
+            let history = self.lineages[&caller].history();
             let commits = self.world.node(caller.node).owners.commits();
             for &own in running.iter().filter(|own| **own != caller) {
                 let lineage = self.lineages.entry(own).or_default();
@@ -166,7 +166,7 @@ impl Copies {
         let (image, mut heard) = (self.opened(called), BTreeSet::new());
         for node in world.servers() {
             let Image { member, disk, lineage, .. } = self.opened(node);
-            if listener.on_called(member, Some(lineage.history())).is_ok() {
+            if listener.on_called(member, Some(&lineage.history())).is_ok() {
                 heard.insert(node);
             }
             elsewhere.disks.borrow_mut().insert(node, disk);

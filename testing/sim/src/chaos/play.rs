@@ -127,6 +127,7 @@ fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Ve
         reads_in_log: schedule.reads_in_log,
         expects_loss: schedule.expects_loss,
         sync_delay_max: Duration::from_millis(schedule.sync_ms_max),
+        has_large_sectors: schedule.large_sectors,
         // Shards are small here. They move in several rounds only if chunks are small too.
         piece_bytes: [options.piece_bytes, 256, 2048][(schedule.seed % 3) as usize],
         sharding: schedule.divided.map(|layout| Sharding {

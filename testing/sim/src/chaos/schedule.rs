@@ -152,6 +152,9 @@ pub struct Schedule {
     /// Whether the servers run the newest version from the start, and not the first one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub newest: bool,
+    /// Whether a crash tears physical sectors of 4 KiB.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub large_sectors: bool,
     /// The maximum duration of a sync, in milliseconds.
     pub sync_ms_max: u64,
     /// The sharding of the store, if any.
@@ -263,6 +266,7 @@ impl Schedule {
             capacity: Some(CAPACITY),
             load: None,
             newest: false,
+            large_sectors: false,
             steps: Vec::with_capacity(plan.steps),
         };
         let nodes: Vec<NodeId> = (1..=servers).map(NodeId).collect();
@@ -343,6 +347,8 @@ impl Schedule {
                 |_| [None, Some(0), Some(0), Some(4096), Some(1 << 19)][apart.below(5) as usize];
             schedule.budgets = (0..servers).map(budget).collect();
         }
+        // The last release's journals do not survive that.
+        schedule.large_sectors = schedule.newest;
         schedule
     }
 

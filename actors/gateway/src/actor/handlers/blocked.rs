@@ -10,10 +10,9 @@ use crate::{
     ConnectionId,
     actor::{
         Gateway, Timer,
-        blocked::{self, Effect, UnblockRequest},
+        blocked::{self, Effect},
         client::outcomes_to,
     },
-    resp::Value,
 };
 
 impl Gateway {
@@ -40,10 +39,8 @@ impl Gateway {
 
     /// Executes the deferred CLIENT UNBLOCK calls whose targets have blocked or finished.
     pub(in crate::actor) fn run_deferred_unblocks(&mut self, ctx: &mut Context<Self>) {
-        for UnblockRequest { caller: (id, seq), call, .. } in
-            self.blocked.take_unblocks(&self.clients)
-        {
-            self.on_call(id, seq, call, ctx);
+        for request in self.blocked.take_unblocks(&self.clients) {
+            self.unblock(request, ctx);
             self.serve_blocked(ctx);
         }
     }
@@ -95,13 +92,8 @@ impl Gateway {
                             .for_each(|it| _ = it.connection.end_waiting(reply.clone()));
                         self.advance(id, ctx);
                     }
-                    Effect::Unblocked((id, seq), has_waited) => {
-                        let reply = || Value::Integer(has_waited.into());
-                        self.clients
-                            .get_mut(&id)
-                            .into_iter()
-                            .for_each(|it| it.connection.complete_call(seq, reply()));
-                        self.advance(id, ctx);
+                    Effect::Unblocked((_, key), has_waited) => {
+                        self.on_unblocked(key, has_waited, ctx)
                     }
                     Effect::Wake(until_us) => {
                         let left = Duration::from_micros(until_us.saturating_sub(self.info.now_us));

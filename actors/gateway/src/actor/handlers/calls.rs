@@ -1,12 +1,11 @@
 //! Executes the commands that concern the node or other clients.
 
-use quorate_kvserver::commands;
 use quorate_runtime::Context;
 use rand::{TryRng, rngs::SysRng};
 
 use crate::{
-    CommandStats, ConnectionId, Connections, GatewayCall, Seq,
-    actor::{Gateway, blocked::UnblockRequest, news::Order},
+    CommandStats, ConnectionId, GatewayCall, Seq,
+    actor::{Gateway, news::Order},
     resp::Value,
 };
 
@@ -20,7 +19,7 @@ impl Gateway {
         ctx: &mut Context<Self>,
     ) {
         let answer = match call {
-            GatewayCall::Connections(call) => return self.on_connections(id, seq, &call),
+            GatewayCall::Connections(call) => return self.call_all_nodes((id, seq), call, ctx),
             GatewayCall::SlowLog(call) => self.reports.slow_log(&call, &self.info),
             GatewayCall::Password { digits } => password(digits),
             GatewayCall::AccessLog(call) => self.reports.access_log(call, &self.info),
@@ -43,22 +42,6 @@ impl Gateway {
                     None => Value::error("ERR The client ID you want redirect to does not exist"),
                 }
             }
-            GatewayCall::Unblock { client, with_error } => {
-                let client = ConnectionId(client);
-                let other = self.clients.get(&client);
-                if other.is_some_and(|client| client.connection.may_wait()) {
-                    let (caller, call) = ((id, seq), call);
-                    return self.blocked.unblock_later(UnblockRequest { client, caller, call });
-                }
-                if self.blocked.has(client) {
-                    let answer = match with_error {
-                        true => Value::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
-                        false => commands::NOTHING,
-                    };
-                    return self.blocked.leave(client, answer, Some((id, seq)));
-                }
-                Value::Integer(0)
-            }
             GatewayCall::ResetCounters => {
                 self.config.counts.reset(&self.info);
                 self.info.commands = CommandStats::default();
@@ -76,21 +59,6 @@ impl Gateway {
         };
         if let Some(client) = self.clients.get_mut(&id) {
             client.connection.complete_call(seq, answer);
-        }
-    }
-
-    /// Executes CLIENT LIST or CLIENT KILL.
-    fn on_connections(&mut self, id: ConnectionId, seq: Seq, call: &Connections) {
-        let sessions = self.clients.values().map(|client| client.connection.session());
-        let (answer, ended) = call.answer(id.0, sessions, &self.info);
-        for other in ended.iter().copied().filter(|other| *other != id.0) {
-            self.clients.close(ConnectionId(other), &mut self.info);
-        }
-        if let Some(client) = self.clients.get_mut(&id) {
-            client.connection.complete_call(seq, answer);
-            if ended.contains(&id.0) {
-                client.connection.end();
-            }
         }
     }
 }

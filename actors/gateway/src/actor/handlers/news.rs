@@ -9,7 +9,7 @@ use crate::{
     ConnectionId, Message, Pause,
     actor::{
         Gateway, Timer,
-        news::{Effect, Order},
+        news::{Effect, News, Order},
     },
 };
 
@@ -47,15 +47,21 @@ impl Gateway {
     }
 
     pub(in crate::actor) fn on_news(&mut self, node: NodeId, news: &[u8], ctx: &mut Context<Self>) {
-        if let Ok(news) = quorate_protocol::decode(news) {
-            self.news.on_news(node, news, &mut self.info.channels, self.info.now_us);
-            self.spread_news(ctx);
+        match quorate_protocol::decode(news) {
+            Ok(News::Question(question)) => self.on_question(node, question, ctx),
+            Ok(News::Answer(answer)) => self.client_calls.on_answer(node, answer),
+            Ok(news) => {
+                self.news.on_news(node, news, &mut self.info.channels, self.info.now_us);
+                self.spread_news(ctx);
+            }
+            Err(_) => {}
         }
     }
 
     pub(in crate::actor) fn look_at_peers(&mut self, ctx: &mut Context<Self>) {
         let linked =
             self.info.topology.peers().iter().filter(|peer| peer.alive).map(|peer| peer.node);
+        linked.clone().for_each(|node| self.repeat_calls(node, ctx));
         self.news.look(linked, &mut self.info.channels, self.info.now_us);
         self.spread_news(ctx);
     }

@@ -5,7 +5,7 @@ use quorate_runtime::Context;
 use crate::{
     ConnectionId, Message, Publication,
     actor::{Gateway, caches::is_wanted, news::Order},
-    channels::{KEY_EVENTS, Kind},
+    channels::{KEY_EVENTS, Kind, key_of},
     limits::BACKLOG_BYTES_MAX,
 };
 
@@ -84,7 +84,9 @@ impl Gateway {
                 0 => usize::MAX,
                 part => (part as usize).max(crate::limits::OUTPUT_BYTES_MAX),
             };
-            self.pushes.publish(publication, &listeners, &mut self.clients, room);
+            let key =
+                is_key_event.then(|| key_of(&publication.channel).unwrap_or(&publication.message));
+            self.pushes.publish((publication, key), &listeners, &mut self.clients, room);
             for id in self.pushes.take_overflowed() {
                 tracing::warn!(
                     client = id.0,

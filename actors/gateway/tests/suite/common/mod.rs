@@ -162,8 +162,11 @@ impl Server {
                     }
                     Work::Manage(_) => self.connection.managed(seq, MembershipOutcome::Unknown),
                     Work::Gateway(GatewayCall::Connections(call)) => {
-                        let own = self.connection.session().clone();
-                        let (answer, _) = call.answer(own.id, [&own].into_iter(), &self.node);
+                        let own = self.connection.session();
+                        let is_selected = call.selects(own, own.id, &self.node);
+                        let lines =
+                            if is_selected { own.describe(&self.node) } else { String::new() };
+                        let answer = call.reply(is_selected.into(), lines);
                         self.connection.complete_call(seq, answer);
                     }
                     // Only the actor handles these calls.

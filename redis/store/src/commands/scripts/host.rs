@@ -261,8 +261,7 @@ impl<'a, 'w> Redis<'a, 'w> {
             args,
             database,
             unix_us,
-            // An index has keys that the command does not name.
-            user: if command.group == "search" { self.writer.user.clone() } else { Bytes::new() },
+            user: if command.finds_keys() { self.writer.user.clone() } else { Bytes::new() },
             ..RedisCall::default()
         };
         let reply = commands::apply_at_once(self.writer.store, &call);
