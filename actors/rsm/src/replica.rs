@@ -306,8 +306,12 @@ impl<M: ReplicatedMachine> Replica<M> {
         let counted_ms = if batch.sets_time_at == Some(index) { batch.time_ms } else { 0 };
         self.time_ms = self.time_ms.max(entry_ms).max(counted_ms);
         if let Some(stamp) = &batch.wall {
-            let former = self.origin;
+            let (former, measured_ms) = (self.origin, self.time_ms.max(batch.time_ms));
             (self.origin, self.time_ms) = stamp.follow((former, self.time_ms), batch.time_ms);
+            // RSM-2 must hold with wrong wall clocks, so a downtime that only they show ends no session.
+            if self.time_ms > measured_ms {
+                self.scopes.postpone(self.time_ms - measured_ms);
+            }
             // An older measurement must not add what the origin has just taken.
             if self.origin.map(|it| it.wall_ms(self.time_ms))
                 != former.map(|it| it.wall_ms(self.time_ms))

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct};
 /// Maximum number of cached replies per client. Beyond it, the oldest is dropped and its command
 /// still counts as applied.
 pub const REPLIES_MAX: usize = 16 * 1024;
-/// A session expires after this much log time without activity: one hour.
+/// A session expires after this much log time without activity: one hour. A downtime of its group does not count.
 pub const EXPIRY_MS: u64 = 60 * 60 * 1000;
 /// Maximum age of a batch at apply time, in log time. An older batch is not executed: its sessions
 /// may have expired, and no client still waits for it.
@@ -274,6 +274,14 @@ impl<R: Clone> Scopes<R> {
                 .replies
                 .entry(caller.serial)
                 .and_modify(|kept| *kept = reply.clone());
+        }
+    }
+
+    /// Keeps this much log time from counting towards any session's expiry.
+    pub(crate) fn postpone(&mut self, ms: u64) {
+        for session in self.0.values_mut().flat_map(|sessions| sessions.clients.values_mut()) {
+            let session = Arc::make_mut(session);
+            session.last_ms = session.last_ms.saturating_add(ms);
         }
     }
 
