@@ -182,7 +182,11 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             let time = node.agreed_time();
             self.driver.core_mut().set_wall_time(time.bounds, time.later_ms, time.has_peers);
         }
-        let own = self.shell.checkpoints.credit.filter(|_| !self.is_stuck(ctx.uptime()));
+        // A replica that replays a spool sets its own pace. It would repeat each announcement until it has replayed that too,
+        // and so lengthen the log faster than it gains.
+        let replays = self.replaying.has_more() || self.is_ahead_of_engine();
+        let own =
+            self.shell.checkpoints.credit.filter(|_| !replays && !self.is_stuck(ctx.uptime()));
         self.driver.core_mut().credit.own = own.into_iter().chain(self.spool.credit()).min();
         self.driver.core_mut().set_replaying(self.replaying.has_more());
         self.driver.step_plain(ctx, &mut self.shell, step);
