@@ -162,7 +162,7 @@ fn index_needs_one_selector_for_its_keys_and_the_command() {
         for command in
             ["FT.SEARCH index *", "FT.DROPINDEX index DD", "FT.CREATE own SCHEMA tag TAG"]
         {
-            assert!(shop.run(command).await.contains("NOPERM"), "{command}");
+            assert!(shop.ask(command).await.contains("NOPERM"), "{command}");
         }
         admin.run("ACL SETUSER shop (~foreign:* +ft.search)").await;
         assert!(shop.run("FT.SEARCH index *").await.contains(FOREIGN));
