@@ -208,13 +208,6 @@ fn check_spread(last: &Progress, sites: &[Site]) -> Result<(), &'static str> {
     if is_uneven { Err("the replicas are uneven") } else { Ok(()) }
 }
 
-/// The time to move all data once. With values on disk, a group takes in one log's worth for each checkpoint of up to a second.
-fn time_to_move(world: &World, progress: &Progress) -> Duration {
-    let bytes: u64 = progress.groups.iter().map(|group| group.bytes).sum();
-    let is_on_disk = !world.budgets.borrow().is_empty();
-    Duration::from_secs(if is_on_disk { bytes / world.options.log_bytes_max.max(1) } else { 0 })
-}
-
 /// Waits until every member reports a settled placement. Checks that the replicas match the report
 /// and are evenly spread. Returns the servers of each group.
 pub(super) async fn settle(
@@ -241,10 +234,9 @@ pub(super) async fn settle(
         if rounds > 12 {
             break (nodes, all.swap_remove(0));
         }
-        let limit = SETTLE_MAX + restless.map_or(Duration::ZERO, |it| time_to_move(world, it));
-        if begun.elapsed() > limit {
+        if begun.elapsed() > SETTLE_MAX {
             return Err(broken(format!(
-                "{limit:?} after healing, the members are {now}: {restless:?}"
+                "{SETTLE_MAX:?} after healing, the members are {now}: {restless:?}"
             )));
         }
         tokio::time::sleep(LOOK).await;
